@@ -1,10 +1,12 @@
 //! Parses a server's metrics: values, and quantiles of histograms.
 
+use etcd_base::types::BoxError;
 use etcd_client::Endpoint;
 use etcd_platform::net::{HttpClient, HttpOptions};
 use etcd_platform::tls;
 use http::{Response, StatusCode};
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,23 +15,34 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 /// Maximum time to connect to a server, and between two parts of its response.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Requests the metrics of a server. Errors have the text of Go's client, without the URL.
+/// Why the metrics cannot be fetched, with the texts of Go's client, but without the URL.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error(transparent)]
+    InvalidEndpoint(BoxError),
+    #[error(transparent)]
+    Request(#[from] io::Error),
+    #[error("unexpected status {}", .0.as_u16())]
+    Status(StatusCode),
+}
+
+/// Requests the metrics of a server.
 pub async fn page(
     endpoint: &Endpoint,
     tls: Option<Arc<tls::Client>>,
-) -> Result<Response<String>, String> {
-    let url = endpoint.url(tls.is_some())?;
+) -> Result<Response<String>, FetchError> {
+    let url = endpoint.url(tls.is_some());
+    let url = url.map_err(|error| FetchError::InvalidEndpoint(error.into()))?;
     let client = HttpClient::new(HttpOptions {
         tls,
         dial_timeout: TIMEOUT,
         pause_max: TIMEOUT,
         ..HttpOptions::default()
     });
-    let response = client.get(&url, "/metrics", PAGE_BYTES_MAX).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = client.get(&url, "/metrics", PAGE_BYTES_MAX).await?;
     match response.status() {
         StatusCode::OK => Ok(response.map(|page| String::from_utf8_lossy(&page).into_owned())),
-        status => Err(format!("unexpected status {}", status.as_u16())),
+        status => Err(FetchError::Status(status)),
     }
 }
 
