@@ -253,9 +253,9 @@ impl File<'_> {
     /// Applies a Go field of TLS that has no option. Returns whether it did.
     fn tls_field(&mut self, path: &str, node: &YamlNode) -> bool {
         let settings = &mut *self.settings;
-        // etcd rejects the fields beside `cipher-suites`; earlier releases applied the latter.
+        // etcd rejects the fields beside `cipher-suites`; 0.7.0 applies the latter.
         let has_suites = !settings.texts("cipher-suites").is_empty();
-        // A list that leaves no TLS version must not prevent a start: earlier releases ignored it.
+        // A list that leaves no TLS version must not prevent a start: 0.7.0 starts with it.
         let has_tls13 = settings.text("tls-max-version") != "TLS1.2";
         let suites = go_suites(node)
             .filter(|ids| has_tls13 || ids.iter().any(|id| suite_name(*id).is_some()));
@@ -325,20 +325,23 @@ impl File<'_> {
             // etcd treats the key as set but ignores its value.
             YamlNode::Null => so_far,
             _ if OPTIONS[at].support.is_legacy() => {
-                match legacy_value(at, path, &resolved, &so_far) {
-                    Ok(value) => value,
-                    Err(reason) => {
-                        self.notes
-                            .push(legacy::unusable(&OPTIONS[at], &origin, &reason));
-                        return Ok(());
-                    }
-                }
+                let option = &OPTIONS[at];
+                let Some(value) = legacy_value(at, path, &resolved, &so_far) else {
+                    let reason = format!(
+                        "this {} is not a valid {}",
+                        resolved.json_kind(),
+                        option.kind.name()
+                    );
+                    self.notes.push(legacy::unusable(option, &origin, &reason));
+                    return Ok(());
+                };
+                value
             }
             node => value_of(at, path, &resolved, &so_far)
                 .or_else(|error| match self.keys.find(path) {
                     Some(key) if key.is_inline => Err(error),
-                    // Earlier releases accepted `{password: 0123}` as a string, which etcd does
-                    // not. Behind an alias, it is not known whether there are quotes.
+                    // 0.7.0 accepts `{password: 0123}` as a string, which etcd does not. Behind an
+                    // alias, it is not known whether there are quotes.
                     _ => value_of(at, path, &node, &so_far),
                 })
                 .map_err(|error| self.reject(error, path))?,
@@ -449,15 +452,13 @@ fn nearest(path: &str) -> Option<&'static str> {
 }
 
 /// The value of an option of an earlier version. A string may also be written as for the flag.
-fn legacy_value(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Result<Value, String> {
-    let kind = OPTIONS[at].kind;
-    value_of(at, path, node, so_far).or_else(|_| {
-        let parsed = match node {
-            YamlNode::Text(text) => kind.parse(text, so_far).ok(),
+fn legacy_value(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Option<Value> {
+    value_of(at, path, node, so_far)
+        .ok()
+        .or_else(|| match node {
+            YamlNode::Text(text) => OPTIONS[at].kind.parse(text, so_far).ok(),
             _ => None,
-        };
-        parsed.ok_or_else(|| format!("this {} is not a valid {}", node.json_kind(), kind.name()))
-    })
+        })
 }
 
 /// Converts a node that is present.

@@ -9,6 +9,8 @@
 //! [`Unit::unresolved`] reports what the files do not determine.
 
 mod credentials;
+mod encoding;
+mod error;
 mod hardening;
 mod lost;
 mod missing_paths;
@@ -20,6 +22,8 @@ use std::path::{Path, PathBuf};
 
 use super::environment_file;
 use super::sources::{Sources, lookup};
+pub use error::{UnitError, Unresolved};
+use etcd_platform::diagnostic::Diagnostic;
 use syntax::{expand_variables, joined_lines, simple_command, split, split_prefixes, words};
 
 /// Where systemd looks for units; the first file of a name wins.
@@ -74,6 +78,9 @@ pub struct Unit {
     kill_mode: String,
     /// Whether the unit file is empty, or a link to `/dev/null`.
     is_masked: bool,
+    /// Whether the unit file has a setting that is not in UTF-8.
+    is_malformed: bool,
+    pub(super) misread_drop_ins: Vec<Diagnostic>,
     /// Whether `AmbientCapabilities=` has [`BIND_CAPABILITY`], if it is set.
     ambient_set_binds: Option<bool>,
     /// The same for `CapabilityBoundingSet=`.
@@ -161,7 +168,7 @@ const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
 impl Unit {
     /// Reads a unit with its drop-ins. `name` may lack `.service`.
-    pub(super) fn load(name: &str, sources: &Sources<'_>) -> Result<Self, String> {
+    pub(super) fn load(name: &str, sources: &Sources<'_>) -> Result<Self, UnitError> {
         let is_path = name.contains('/') && name.contains('.');
         let name = if is_path || name.ends_with(".service") {
             name.to_owned()
@@ -188,11 +195,7 @@ impl Unit {
         let main = match main {
             Some(bytes) => bytes,
             None if name == "etcd.service" => PACKAGED.as_bytes().to_vec(),
-            None => {
-                return Err(format!(
-                    "there is no unit {name}: see systemctl list-unit-files"
-                ));
-            }
+            None => return Err(UnitError::NotFound { name }),
         };
         let mut unit = Self {
             stem: names.expand("%N"),
@@ -200,11 +203,10 @@ impl Unit {
             paths: Vec::from_iter(path),
             ..Self::default()
         };
-        unit.read(&String::from_utf8_lossy(&main), &names);
+        unit.is_malformed = unit.read_bytes(&main, &names).is_some();
         for path in drop_ins(&names, sources) {
             if let Some(bytes) = read(path.clone()) {
-                unit.read(&String::from_utf8_lossy(&bytes), &names);
-                unit.paths.push(path);
+                unit.read_drop_in(&path, &bytes, &names);
             }
         }
         let files = unit.files.iter();
@@ -228,15 +230,18 @@ impl Unit {
 
     /// The packaged unit as it will be once the files of `replaced` have left
     /// `/etc/systemd/system`.
-    pub(super) fn load_replacement(replaced: &str, sources: &Sources<'_>) -> Result<Self, String> {
+    pub(super) fn load_replacement(
+        replaced: &str,
+        sources: &Sources<'_>,
+    ) -> Result<Self, UnitError> {
         let removed = format!(
             "/etc/systemd/system/{}.service",
             replaced.trim_end_matches(".service")
         );
         if (sources.read_file)(Path::new(&removed)).is_err() {
-            return Err(format!(
-                "cannot read {removed}: pass the name of your own unit, which must be in that directory"
-            ));
+            return Err(UnitError::NotOwn {
+                path: removed.into(),
+            });
         }
         let read_file = |path: &Path| {
             if path.to_string_lossy().starts_with(&removed) {
@@ -258,7 +263,7 @@ impl Unit {
                 .first()
                 .is_none_or(|path| !path.ends_with("etcd.service"))
         {
-            return Err("there is no packaged etcd.service: install the package, or run systemctl unmask etcd".to_owned());
+            return Err(UnitError::NotPackaged);
         }
         Ok(unit)
     }
@@ -422,6 +427,8 @@ impl Unit {
     pub fn load_error(&self) -> Option<(&'static str, &'static str)> {
         if self.is_masked {
             Some(("it is masked", "run systemctl unmask on it"))
+        } else if self.is_malformed {
+            Some(("its file is not in UTF-8", "save it as UTF-8"))
         } else if self.command.is_empty() {
             Some(("it has no ExecStart=", "set one in the section [Service]"))
         } else if self.has_several_commands && self.service_type != "oneshot" {
@@ -456,15 +463,8 @@ impl Unit {
             || is_below(path, self.managed("STATE_DIRECTORY"))
     }
 
-    /// Whether a setting such as `ReadWritePaths=` names a path, which is not in a temporary
-    /// directory.
-    pub(super) fn is_declared_writable(&self, path: &Path) -> bool {
-        is_below(path, self.writable.iter().chain(&self.state_directories))
-            && !is_below(path, TEMPORARY.iter().chain(&["/run", "/dev"]))
-    }
-
     /// Whether a drop-in for the packaged unit relies on the `StateDirectory=` that it had up to
-    /// 0.3.0.
+    /// 0.3.0. An upgrade from such a release keeps the operator's drop-ins.
     pub(super) fn lacks_state_directory(&self) -> bool {
         let path = Path::new(lookup(&self.variables, "STATE_DIRECTORY"));
         path.is_absolute()
@@ -513,22 +513,18 @@ impl Unit {
     }
 
     /// Fails if this user knows less of the unit than systemd does.
-    pub(super) fn require_whole(&self) -> Result<(), String> {
-        self.secret_file.as_ref().map_or(Ok(()), |path| {
-            let path = path.display();
-            Err(format!(
-                "read {path}: permission denied: run this command as root"
-            ))
-        })
+    pub(super) fn require_whole(&self) -> Result<(), UnitError> {
+        let forbidden = self.secret_file.clone();
+        forbidden.map_or(Ok(()), |path| Err(UnitError::Forbidden { path }))
     }
 
-    /// Describes something that affects the member's settings, and whose value only systemd knows.
+    /// Something that affects the member's settings, and whose value only systemd knows.
     /// Of etcd's variables, only those count for whose name `matters` holds.
     pub(super) fn unresolved(
         &self,
         variables: &[(String, String)],
         matters: fn(&str) -> bool,
-    ) -> Option<String> {
+    ) -> Option<Unresolved> {
         let mut used: Vec<String> = self
             .files
             .iter()
@@ -561,12 +557,10 @@ impl Unit {
                 .any(|word| *word == alone || word.contains(&within));
             (is_argument || is_setting(name)) && !variables.iter().any(|it| it.0 == *name)
         });
-        let what = pattern
+        let expression = pattern
             .or(specifier.cloned())
             .or(variable.map(|name| format!("${name}")))?;
-        Some(format!(
-            "the unit uses {what}, which only systemd can resolve"
-        ))
+        Some(Unresolved { expression })
     }
 
     /// The paths and patterns of `EnvironmentFile=` in order, and whether each is required: by the
@@ -623,7 +617,7 @@ impl Unit {
     pub(super) fn environment(
         &self,
         sources: &Sources<'_>,
-    ) -> Result<Vec<(String, String)>, String> {
+    ) -> Result<Vec<(String, String)>, UnitError> {
         let mut variables = self.variables.clone();
         for (path, is_optional) in &self.files {
             for path in matching(path, sources) {
@@ -719,11 +713,15 @@ pub(super) fn add_file(
     path: &Path,
     variables: &mut Vec<(String, String)>,
     sources: &Sources<'_>,
-) -> Result<(), String> {
-    let failed = |reason: String| format!("read {}: {reason}", path.display());
-    let bytes = (sources.read_file)(path);
-    let bytes = bytes.map_err(|error| failed(etcd_base::go::os_error_text(&error)))?;
-    let parsed = environment_file::parse(&bytes).map_err(|reason| failed(reason.to_string()))?;
+) -> Result<(), UnitError> {
+    let bytes = (sources.read_file)(path).map_err(|error| UnitError::Read {
+        path: path.to_owned(),
+        error,
+    })?;
+    let parsed = environment_file::parse(&bytes).map_err(|error| UnitError::Parse {
+        path: path.to_owned(),
+        error,
+    })?;
     for assignment in parsed.assignments {
         set(variables, &assignment.name, &assignment.value);
     }
