@@ -275,7 +275,7 @@ pub fn websocket_frames(input: &[u8]) {
 /// An authentication token. The first byte selects its type: simple, signed, or header and claims
 /// to sign.
 pub fn tokens(input: &[u8]) {
-    let _ = etcd_pki::Token::parse(&String::from_utf8_lossy(input));
+    let _ = etcd_pki::Token::parse(input);
     let Some((&kind, text)) = input.split_first() else {
         return;
     };

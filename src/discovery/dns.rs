@@ -159,7 +159,8 @@ async fn own_addresses(
 
 /// Resolves a host and port: a host can have addresses of both families.
 async fn places(resolver: &Resolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    let addresses = resolver.addresses(host).await?.into_iter();
+    let addresses = resolver.addresses(host).await;
+    let addresses = addresses.map_err(|error| error.to_string())?.into_iter();
     Ok(addresses
         .map(|address| SocketAddr::new(address, port))
         .collect())

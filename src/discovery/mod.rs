@@ -39,7 +39,7 @@ pub fn check(config: &Config) -> Done {
         if let Some(url) = url {
             return by_url::explain(url, config).await;
         }
-        let resolver = Resolver::of_system().map_err(|reason| format!("{reason}\n"))?;
+        let resolver = Resolver::of_system();
         dns::explain(&resolver, query, config.cluster.join_existing).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -14,8 +14,9 @@ use super::backoff::backoff;
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::types::MemberId;
-use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, log::Logger, prefix_end};
+use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, prefix_end};
 use etcd_config::{DiscoveryService, InitialCluster};
+use etcd_platform::logging::Logger;
 use etcd_platform::logging::{GoDuration, Line, emit};
 
 /// Why discovery failed.

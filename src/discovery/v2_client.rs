@@ -68,10 +68,10 @@ impl<'a> V2Client<'a> {
         let options = HttpOptions {
             dial_timeout: REQUEST_TIMEOUT,
             pause_max: 2 * WATCH_TIMEOUT,
+            proxies: Some(ForwardProxies::only(&url.proxy)?.into()),
             ..HttpOptions::default()
         };
-        let proxies = ForwardProxies::only(&url.proxy)?;
-        let http = HttpClient::with_proxies(options, Duration::ZERO, proxies);
+        let http = HttpClient::new(options);
         Ok(Self { url, http })
     }
 
@@ -151,8 +151,8 @@ impl<'a> V2Client<'a> {
         for _ in 0..=REDIRECTS_MAX {
             let (scheme, host) = (location.scheme(), location.host_str().unwrap_or_default());
             let port = location.port_or_known_default().unwrap_or_default();
-            let server =
-                Url::parse(&format!("{scheme}://{host}:{port}")).map_err(RequestError::Rejected)?;
+            let server = Url::parse(&format!("{scheme}://{host}:{port}"))
+                .map_err(|error| rejected(&error))?;
             if server.is_unix() {
                 return Err(rejected(&"redirected to a Unix socket"));
             }

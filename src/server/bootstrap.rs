@@ -188,10 +188,7 @@ pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
         let (name, urls) = (&config.member.name, &cluster.advertise_peer_urls);
         Ok(InitialCluster::of(name, urls))
     } else if !cluster.discovery_domain.is_empty() {
-        let found = match Resolver::of_system() {
-            Ok(resolver) => members_in_dns(&resolver, Query::of(config)).await,
-            Err(reason) => Err(reason),
-        };
+        let found = members_in_dns(&Resolver::of_system(), Query::of(config)).await;
         found.map_err(|error| {
             failure(
                 text(error),
@@ -497,7 +494,7 @@ fn match_names(
 ) -> Result<Vec<(String, MemberId)>, Mismatch> {
     let parse = |member: &Member| {
         let urls = member.peer_urls.iter().map(|url| Url::parse(url));
-        urls.collect::<Result<Vec<_>, _>>()
+        urls.collect::<Result<Vec<_>, _>>().map_err(String::from)
     };
     let mut ids = Vec::with_capacity(members.len());
     for existing in &running.members {
@@ -624,7 +621,7 @@ pub(super) mod tests {
             dial_timeout: Duration::from_secs(1),
             pause_max: Duration::from_secs(5),
             idle_connections_max: 0,
-            local_address: None,
+            ..HttpOptions::default()
         });
         bootstrap(&config, initial_cluster(&config).await?, &http).await
     }

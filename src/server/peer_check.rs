@@ -129,7 +129,11 @@ impl PeerCheck {
         };
         if let Err(reason) = listener.check_client(chain)? {
             let fix = "replace the peer's certificate, unless it connects with a separate client certificate";
-            return Some(rejection(tls::is_for_clients(own), text(&reason), fix));
+            return Some(rejection(
+                tls::is_for_clients(own),
+                text(&reason.to_string()),
+                fix,
+            ));
         }
         let address = address.filter(|_| listener.verifies_client_address())?;
         let verify = |address| timeout(PEER_STEP_TIMEOUT, verify_client_address(own, address));

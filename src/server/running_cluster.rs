@@ -253,7 +253,7 @@ async fn ask_member<T: DeserializeOwned>(
     for text in &member.peer_urls {
         let response = match Url::parse(text) {
             Ok(url) => get(http, &url, path, limit).await,
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         };
         match response {
             Ok((_, response)) => return Some(response),

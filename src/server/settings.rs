@@ -109,7 +109,7 @@ pub(super) fn audit(config: &Config) -> Result<Option<Arc<Audit>>, Stop> {
     let Some(audit) = &config.audit else {
         return Ok(None);
     };
-    let sink = AuditSink::open(&audit.output).map_err(Stop::Failure)?;
+    let sink = AuditSink::open(&audit.output).map_err(|error| Stop::Failure(error.to_string()))?;
     Ok(Some(Audit::new(audit.filter.clone(), sink)))
 }
 

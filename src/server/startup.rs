@@ -121,7 +121,7 @@ fn prepare_process(config: &Config, notifier: &Notifier) -> Result<(), Stop> {
     etcd_base::failpoint::start().map_err(Stop::Configuration)?;
     memory::lock_if_configured(config).map_err(Stop::Configuration)?;
     if let Some(options) = &config.tracing {
-        traces::start(options).map_err(Stop::Configuration)?;
+        traces::start(options).map_err(|error| Stop::Configuration(error.to_string()))?;
     }
     // On a slow disk, the first reads block this task before `waiting` can ask for more time.
     notifier.extend_timeout(START_EXTENSION);

@@ -153,7 +153,7 @@ impl Member {
             dial_timeout: Duration::ZERO,
             pause_max: Duration::ZERO,
             idle_connections_max: 0,
-            local_address: None,
+            ..HttpOptions::default()
         };
         let settings = Settings {
             member_dir: "/data/member".into(),

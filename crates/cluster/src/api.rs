@@ -10,10 +10,10 @@ use crate::host::network::reach;
 use etcd_base::pb::authpb::Permission;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::types::ClusterId;
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, TlsOptions, text};
 use etcd_core::membership::Votes;
 use etcd_pki::{ClusterMember, PkiState, PkiStore, names};
+use etcd_platform::logging::Logger;
 
 /// Timeout for connecting to one member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -181,7 +181,8 @@ impl<'a> Api<'a> {
                     },
                     // A local error, such as "is in a drill", must not replace an earlier
                     // endpoint's error.
-                    Err(Error::Local(_)) if !matches!(unreachable, Error::NoEndpoints) => {}
+                    Err(Error::Local(_) | Error::Connect(_))
+                        if !matches!(unreachable, Error::NoEndpoints) => {}
                     Err(error) => unreachable = error,
                 }
             }

@@ -601,7 +601,8 @@ fn metrics_url(text: &str) -> Result<String, String> {
         Err(_) => format!("http://{text}"),
     };
     let url = Url::parse(&url)?;
-    url.address().map(|_| url.to_string())
+    url.address()?;
+    Ok(url.to_string())
 }
 
 #[cfg(test)]

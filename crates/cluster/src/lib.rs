@@ -56,7 +56,7 @@ pub fn commands() -> Vec<clap::Command> {
 
 pub fn main() -> ExitCode {
     let command = Command::parse();
-    etcd_tools::log::use_plain_lines();
+    etcd_platform::logging::set_logger(etcd_platform::logging::Logger::brief());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

@@ -49,7 +49,11 @@ pub(super) struct PeerPorts {
 fn client(options: HttpOptions, variables: &[(String, String)]) -> HttpClient {
     let variable = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.clone());
     let proxies = ForwardProxies::from_variables(variable);
-    HttpClient::with_proxies(options, IDLE_TIMEOUT, proxies)
+    HttpClient::new(HttpOptions {
+        idle_timeout: Some(IDLE_TIMEOUT),
+        proxies: Some(proxies.into()),
+        ..options
+    })
 }
 
 impl PeerPorts {
@@ -141,7 +145,7 @@ impl PeerPorts {
             if let Some((key, own)) = &self.proof {
                 key.sign(request.headers_mut(), *own, url);
             }
-            let url = Url::parse(url).map_err(ConnectError::other)?;
+            let url = Url::parse(url).map_err(|error| ConnectError::other(error.to_string()))?;
             outcome = match tokio::time::timeout(
                 self.timeout,
                 Box::pin(self.http.ask(&url, request, RESPONSE_BYTES_MAX)),

@@ -519,7 +519,7 @@ fn from_text(kind: Kind, path: &str, text: &str, so_far: &Value) -> Result<Value
             let key = if swapped { "advertise-peer-urls" } else { path };
             FileError::Urls {
                 key: key.to_owned(),
-                reason,
+                reason: reason.into(),
             }
         }),
         Kind::Origins => {

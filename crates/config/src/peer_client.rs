@@ -72,6 +72,7 @@ fn http_options(
         pause_max: config.raft.peer_timeout,
         idle_connections_max: idle_connections_max(),
         local_address: local_address(config),
+        ..HttpOptions::default()
     })
 }
 

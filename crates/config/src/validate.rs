@@ -409,7 +409,7 @@ pub(super) fn not_served(s: &Settings) -> Vec<Line> {
         lines.push(
             Line::warn("no traces are exported: the collector's address is invalid")
                 .with("option", "distributed-tracing-address")
-                .with("reason", reason)
+                .display("reason", reason)
                 .with("fix", "write host:port, dns:///host:port or unix:///path"),
         );
     }

@@ -48,9 +48,9 @@ mod tests {
         assert!(certificate.seconds_left > 0 && certificate.seconds_until_valid <= 0);
         assert_eq!(Certificate::parse(b"junk"), None);
 
-        // As a file, and as a variable of a container writes it.
+        // As a file, and as Windows saves it.
         let file = tempfile::NamedTempFile::new().unwrap();
-        for text in [made.cert.pem(), made.cert.pem().replace('\n', "\\n")] {
+        for text in [made.cert.pem(), made.cert.pem().replace('\n', "\r\n")] {
             std::fs::write(file.path(), text).unwrap();
             let read = Certificate::read(file.path().to_str().unwrap());
             assert_eq!(read.unwrap().names, names);

@@ -306,8 +306,10 @@ fn validity(certificate: &Certificate, what: &str, fix: &str, collector: &mut Fi
 /// How the server responds to calls.
 fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector) {
     let connection = facts.connection_error.as_ref();
-    let rejected = ConnectErrorKind::Tls(TlsFailure::CertificateRejected);
-    if let Some(connection) = connection.filter(|it| it.kind == rejected) {
+    if let Some(connection) = connection
+        && let ConnectErrorKind::Tls(TlsFailure::CertificateRejected { is_revoked }) =
+            connection.kind
+    {
         let (code, problem) = match &all.client_certificate {
             None => (
                 Code::ClientCertificateMissing,
@@ -319,7 +321,7 @@ fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector)
             ),
         };
         let is_accepted = |it: &EndpointFacts| it.connection_error.is_none() && it.error.is_none();
-        let fix = if connection.text.contains("revoked") {
+        let fix = if is_revoked {
             Fix::citing(
                 "get a new certificate; in a cluster of `{}`, repeat the application's `{}` \
                  command",

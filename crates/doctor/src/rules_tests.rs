@@ -252,7 +252,7 @@ fn faults_of_certificates() {
         endpoint.status = None;
         endpoint.error = Some(Error::DeadlineExceeded);
         endpoint.connection_error = Some(ConnectError::new(
-            ConnectErrorKind::Tls(TlsFailure::CertificateRejected),
+            ConnectErrorKind::Tls(TlsFailure::CertificateRejected { is_revoked: false }),
             "remote error: tls: certificate required",
         ));
     };

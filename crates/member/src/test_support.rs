@@ -76,7 +76,7 @@ pub fn http_options() -> HttpOptions {
         dial_timeout: Duration::from_secs(5),
         pause_max: Duration::from_secs(5),
         idle_connections_max: 0,
-        local_address: None,
+        ..HttpOptions::default()
     }
 }
 

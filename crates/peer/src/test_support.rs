@@ -66,7 +66,7 @@ pub fn unconnected(cluster_id: ClusterId) -> Peers {
             dial_timeout: Duration::from_secs(30),
             pause_max: Duration::from_secs(30),
             idle_connections_max: 0,
-            local_address: None,
+            ..HttpOptions::default()
         },
     };
     Peers::new(settings, Arc::new(Discard))

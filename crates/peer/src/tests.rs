@@ -234,7 +234,7 @@ fn http_options(pause_max: Duration) -> HttpOptions {
         dial_timeout: TIMEOUT,
         pause_max,
         idle_connections_max: 0,
-        local_address: None,
+        ..HttpOptions::default()
     }
 }
 

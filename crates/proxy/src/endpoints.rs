@@ -16,7 +16,7 @@ pub(super) async fn discover(
         return Ok(Vec::new());
     }
     let suffix = flags.text("discovery-srv-name");
-    let listed = discover_records(&Resolver::of_system()?, &domain, &suffix).await;
+    let listed = discover_records(&Resolver::of_system(), &domain, &suffix).await;
     let listed = listed.map_err(|error| error.to_string())?;
     tracing::info!(
         "srv-server" = domain,

@@ -11,12 +11,11 @@ use etcd_base::go::GoDuration;
 use etcd_base::secrets::without_secrets;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Flag, FlagKind, FlagValue, Flags, Invocation};
-use etcd_client::log::Logger;
 use etcd_client::{
     Client, ClientConfig, Credentials, Deadline, Endpoint, TlsOptions, discover_endpoints,
 };
 use etcd_config::{secret, without_password};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, Logger};
 use etcd_platform::net::{ForwardProxies, HttpClient, HttpOptions, Resolver};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -254,7 +253,7 @@ impl GlobalFlags for Invocation {
     async fn endpoints(&self) -> Result<Vec<String>, Failure> {
         let domain = self.flags.text("discovery-srv");
         if !domain.is_empty() {
-            let resolver = Resolver::of_system().map_err(Failure::error)?;
+            let resolver = Resolver::of_system();
             let suffix = self.flags.text("discovery-srv-name");
             let found = discover_endpoints(&resolver, &domain, &suffix).await?;
             let found = without_insecure(self, found);
@@ -353,13 +352,13 @@ fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
         let variable = variable.to_string_lossy().into_owned();
         if shadowed.contains(&variable) {
             let line = Line::fatal(SHADOWED).with("environment-variable", variable);
-            Logger::plain().log(line);
+            Logger::json().log(line);
             return Err(Failure::silent(code::ERROR));
         }
         if variable.starts_with(PREFIX) && (value.is_empty() || !used.contains(&variable)) {
             // Without its value, which may be a password.
             let line = Line::warn("unrecognized environment variable");
-            Logger::plain().log(line.with("environment-variable", variable));
+            Logger::json().log(line.with("environment-variable", variable));
         }
     }
     Ok(())

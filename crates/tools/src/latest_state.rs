@@ -9,18 +9,17 @@ use jiff::Timestamp;
 use tokio::time::{Instant, timeout};
 
 use super::archive_keys::variable;
-use super::log::log;
 use super::recovery_flags::age;
 use etcd_archive::Catalog;
 use etcd_base::pb::archivepb::FollowRequest;
 use etcd_base::pb::etcdserverpb::StatusRequest;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::{BoxError, ClusterId};
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, TlsOptions};
 use etcd_config::host_root;
 use etcd_pki::{PkiStore, names};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::Logger;
+use etcd_platform::logging::{Line, log};
 
 /// Members are usually down during a restore.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,7 +11,6 @@ pub mod global;
 pub mod input;
 pub mod latest_state;
 mod local_member;
-pub mod log;
 pub mod man;
 pub mod member_disk;
 pub mod print;

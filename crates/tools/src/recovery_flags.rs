@@ -8,14 +8,13 @@ use jiff::{Timestamp, ZonedDateTime};
 use parking_lot::Mutex;
 
 use super::archive_keys::ReaderKeys;
-use super::log::log;
 use etcd_archive::{
     Archive, Recovered, RecoveryOptions, Replay, Target, local, parse_time, storage,
 };
 use etcd_base::go::GoDuration;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 
 pub const FROM: Flag = Flag::text(
     "from",

@@ -249,7 +249,11 @@ impl Jwt {
                     let shown = path
                         .to_str()
                         .map_or(path, |name| Path::new(file_name(name)));
-                    KeyFile(invalid(&TlsError::open(shown, &error)))
+                    KeyFile(invalid(&TlsError::Open {
+                        file: tls::TlsFile::Key,
+                        path: shown.into(),
+                        source: error,
+                    }))
                 })
             }
         };

@@ -61,10 +61,12 @@ impl Connector {
             dial_timeout: DIAL_TIMEOUT,
             pause_max: stall,
             idle_connections_max: IDLE_CONNECTIONS_MAX,
-            local_address: None,
+            idle_timeout: Some(IDLE_TIMEOUT),
+            environment,
+            ..HttpOptions::default()
         };
         Self {
-            client: net::HttpClient::in_environment(options, IDLE_TIMEOUT, environment),
+            client: net::HttpClient::new(options),
             allows_http: false,
             metadata_address: metadata_address.to_owned(),
         }

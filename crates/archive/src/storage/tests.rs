@@ -247,7 +247,7 @@ impl MockStore {
                     let Some(tls) = tls else {
                         return converse(stream, contents).await;
                     };
-                    let acceptor = tokio_rustls::TlsAcceptor::from(tls.config());
+                    let acceptor = tokio_rustls::TlsAcceptor::from(tls.config().await.unwrap());
                     if let Ok(stream) = acceptor.accept(stream).await {
                         converse(stream, contents).await;
                     }

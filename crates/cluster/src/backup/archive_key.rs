@@ -12,7 +12,7 @@ use crate::plan::{Plan, Steps};
 use etcd_archive::{Encryption, KeySet, PrivateKey, PublicKey};
 use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_client::Client;
-use etcd_pki::{ArchiveKey, names, now, share_archive_keys};
+use etcd_pki::{ArchiveKey, names, now, synchronize};
 
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
 /// Time within which every running archiver reports.
@@ -235,7 +235,7 @@ impl Host {
             else {
                 break;
             };
-            let shared = Box::pin(share_archive_keys(&self.store, &details.peer_address)).await;
+            let shared = Box::pin(synchronize(&self.store, &details.peer_address)).await;
             shared
                 .map_err(|error| format!("{}: {error}\nThen repeat this command", details.name))?;
             informed.insert(host.clone());

@@ -41,7 +41,7 @@ impl TokenSource {
             .take(TOKEN_BYTES_MAX)
             .read_to_end(&mut bytes)
             .map_err(|error| format!("read the token: {error}"))?;
-        Ok(Some(Token::parse(&String::from_utf8_lossy(&bytes))?))
+        Ok(Some(Token::parse(&bytes)?))
     }
 }
 

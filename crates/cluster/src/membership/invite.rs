@@ -124,7 +124,8 @@ fn list(host: &Host, state: &PkiState) -> Outcome {
 
 async fn plan_revocation(host: &Host, which: &str) -> Outcome<InvitePlan> {
     host.announce().await?;
-    let id = Token::parse(which).map_or_else(|_| which.to_owned(), |token| token.id().to_owned());
+    let id = Token::parse(which.as_bytes())
+        .map_or_else(|_| which.to_owned(), |token| token.id().to_owned());
     let state = host.store.state()?;
     let invitation = state.registry.invitations.get(&id);
     let invitation = invitation.ok_or("there is no such token: see etcd cluster invite --list")?;

@@ -32,6 +32,7 @@ use etcd_base::types::ClusterId;
 use etcd_config::Config;
 use etcd_core::membership::Votes;
 use etcd_pki::{ClusterMember, now, random_hex, time_text};
+use etcd_platform::logging;
 use etcd_tools::latest_state::MemberRevision;
 use etcd_tools::utl::restore::{RestorePoint, cluster_id};
 use members::{current_members, members_of, own_member};
@@ -72,7 +73,7 @@ pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> 
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     // The restore's log is not needed, because the command's report lists the steps.
-    etcd_tools::log::disable();
+    logging::set_logger(logging::Logger::silent());
     let source = RestoreSource::new(host, &options)?;
     if options.prepare {
         data::check_movable(&config)?;

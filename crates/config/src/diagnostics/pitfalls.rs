@@ -11,7 +11,7 @@ use etcd_core::membership::{Member, Membership};
 use etcd_pki::PkiStore;
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::net::Url;
-use etcd_platform::tls::{self, Roots, ServerOptions};
+use etcd_platform::tls::{self, Rejection, Roots, ServerOptions};
 
 pub const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
 
@@ -104,32 +104,32 @@ fn rejected(
     by: &str,
     option: &'static str,
     file: &Path,
-    reasons: &[String],
+    reasons: &[Rejection],
 ) -> Option<Diagnostic> {
-    let has = |part| reasons.iter().any(|reason| reason.contains(part));
     let mut options = vec![option];
-    let alternative = if has("unknown authority") && option.starts_with("peer-") {
-        options.push("peer-trusted-ca-file");
-        format!(
-            ", unless {} names the wrong CA",
-            settings.spelling(options[1])
-        )
-    } else if has("is valid for") || has("SANs") {
-        ", or correct the advertised URLs".to_owned()
-    } else {
-        String::new()
-    };
+    let alternative =
+        if reasons.iter().any(Rejection::is_unknown_authority) && option.starts_with("peer-") {
+            options.push("peer-trusted-ca-file");
+            format!(
+                ", unless {} names the wrong CA",
+                settings.spelling(options[1])
+            )
+        } else if reasons.iter().any(Rejection::is_about_host) {
+            ", or correct the advertised URLs".to_owned()
+        } else {
+            String::new()
+        };
     let text = format!(
         "{by} will reject {}: {}",
         file.display(),
-        reasons.join("; ")
+        Vec::from_iter(reasons.iter().map(Rejection::to_string)).join("; ")
     );
     let mut fix = format!(
         "replace the certificate of {}{alternative}",
         settings.spelling(option)
     );
     // The list is this member's own, and is more often wrong than the certificate.
-    if has("none of the allowed") {
+    if reasons.contains(&Rejection::NotAllowed) {
         let lists = ["peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
         let [names, hosts] = lists.map(|it| settings.spelling(it));
         fix = format!(

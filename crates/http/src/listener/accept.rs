@@ -436,7 +436,7 @@ async fn handshake(
             .unwrap_or_default()
             .clone_into(&mut server_name);
         // Loaded as late as possible, so that recently changed files are used.
-        let config = tls.resuming_config().await.map_err(io::Error::other)?;
+        let config = tls.config().await.map_err(io::Error::other)?;
         let stream = start.into_stream(config).await?;
         let certificates = stream.get_ref().1.peer_certificates();
         if let Some(certificate) = certificates.and_then(|all| all.first())

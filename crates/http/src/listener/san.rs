@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use rustls::pki_types::{CertificateDer, ServerName};
 
 use etcd_base::go::quote;
-use etcd_platform::net::Resolver;
+use etcd_platform::net::{LookupError, Resolver};
 use etcd_platform::tls::Certificate;
 
 /// How long a lookup runs alone. Most certificates match early, so starting all lookups at once
@@ -32,11 +32,7 @@ pub async fn verify_client_address(
         let checked = certificate.check_host(&ServerName::from(client));
         return checked.map_err(|mismatch| format!("x509: {mismatch}"));
     }
-    let outcome = match Resolver::of_system() {
-        Ok(resolver) => resolves_to(&resolver, &names, client).await,
-        Err(reason) => Err(reason),
-    };
-    let failure = match outcome {
+    let failure = match resolves_to(&Resolver::of_system(), &names, client).await {
         Ok(true) => return Ok(()),
         Ok(false) => String::new(),
         Err(reason) => format!(" ({reason})"),
@@ -50,7 +46,11 @@ pub async fn verify_client_address(
 
 /// Whether DNS knows the address by one of these names. Wildcards match only names found by reverse
 /// lookup.
-async fn resolves_to(resolver: &Resolver, names: &[&str], address: IpAddr) -> Result<bool, String> {
+async fn resolves_to(
+    resolver: &Resolver,
+    names: &[&str],
+    address: IpAddr,
+) -> Result<bool, LookupError> {
     let matches = |found: &String| {
         let found = found.to_ascii_lowercase();
         names.iter().any(|name| match name.strip_prefix("*.") {
@@ -78,7 +78,7 @@ async fn resolves_to(resolver: &Resolver, names: &[&str], address: IpAddr) -> Re
         }
     };
     let (mut waiting, mut running) = (0..=hosts.len(), FuturesUnordered::new());
-    let mut last_failure: Option<(usize, String)> = None;
+    let mut last_failure: Option<(usize, LookupError)> = None;
     loop {
         running.extend(waiting.next().map(&look_up));
         match tokio::time::timeout(LOOKUP_HEAD_START, running.next()).await {
@@ -162,6 +162,9 @@ mod tests {
         assert_eq!(resolves(&["two.ex.test"], 2).await, Ok(true));
         assert_eq!(resolves(&["other.ex.test"], 1).await, Ok(false));
         let error = format!("lookup 10.0.2.2 on {server}: no such host");
-        assert_eq!(resolves(&["*.ex.test"], 2).await, Err(error));
+        assert_eq!(
+            resolves(&["*.ex.test"], 2).await.unwrap_err().to_string(),
+            error
+        );
     }
 }

@@ -40,7 +40,6 @@ use super::endpoints::discover;
 use super::process::descriptors_max;
 use etcd_base::pb::etcdserverpb::MemberListRequest;
 use etcd_cli::Flags;
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Endpoint};
 use etcd_http::json_api::JsonApi;
 use etcd_http::json_api::{Backend, TRANSLATED, json_api};
@@ -49,6 +48,7 @@ use etcd_http::listener::{
     serve_requests,
 };
 use etcd_platform::logging::List;
+use etcd_platform::logging::Logger;
 use etcd_platform::net::response::HttpResponse;
 use etcd_platform::net::{Address, HttpClient, HttpOptions, Resolver};
 use etcd_platform::systemd::Notifier;
@@ -149,7 +149,7 @@ async fn resolved(address: &Address) -> Result<Address, String> {
     if host.is_empty() {
         return Ok(Address::Tcp("0.0.0.0".to_owned(), *port));
     }
-    let found = Resolver::of_system()?.addresses(host).await;
+    let found = Resolver::of_system().addresses(host).await;
     let found = found.map_err(|reason| format!("listen tcp: {reason}"))?;
     let host = found
         .first()

@@ -79,7 +79,7 @@ async fn run(flags: &Flags) -> Result<std::convert::Infallible, String> {
     let Ok(Address::Tcp(host, port)) = listen else {
         return Err(format!("failed to validate listen address: {listen_addr}"));
     };
-    let resolver = Resolver::of_system()?;
+    let resolver = Resolver::of_system();
     let own = resolver.addresses(&host).await;
     let own = own.map_err(|_| format!("failed to resolve listen host: {host}"))?;
     for record in &records {

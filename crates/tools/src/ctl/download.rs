@@ -9,9 +9,8 @@ use crate::progress;
 use bytes::Bytes;
 use etcd_base::go::{GoDuration, HumanBytes, os_error_text};
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error, within};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, Logger};
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -58,7 +57,7 @@ pub(super) async fn download_with(
 ) -> Result<Saved, String> {
     let endpoint = client.endpoints().join(" ");
     let (destination, file) = Destination::open(path)?;
-    let log = Logger::plain();
+    let log = Logger::json();
     let is_stdout = match &destination {
         Destination::File { path, part, .. } => {
             if path.is_symlink() {

@@ -54,7 +54,7 @@ async fn problem(url: &str) -> Option<AddressProblem> {
     let url = Url::parse(url).ok().filter(|url| !url.is_unix())?;
     let address = match url.address() {
         Ok(address) => address,
-        Err(error) => return Some(AddressProblem::unreachable(error)),
+        Err(error) => return Some(AddressProblem::unreachable(error.into())),
     };
     // Closed at once, since the listener may serve one connection after the other.
     match dial(&address, None, STEP_TIMEOUT).await.map(drop) {

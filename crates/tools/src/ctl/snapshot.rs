@@ -6,7 +6,7 @@ use crate::GlobalFlags;
 use crate::print;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Command, Invocation};
-use etcd_client::log::Logger;
+use etcd_platform::logging::Logger;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

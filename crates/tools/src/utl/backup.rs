@@ -5,7 +5,6 @@ use serde_json::json;
 use super::backup_location::{BackupLocation, FROM};
 use crate::GlobalFlags;
 use crate::archive_keys::ReaderKeys;
-use crate::log::log;
 use crate::print::json::push_value;
 use crate::print::{Printable, Printed};
 use etcd_archive::{Catalog, KeyId, KeyPeriod, RecoveryWindow, Timeline, local};
@@ -13,7 +12,7 @@ use etcd_base::go::HumanBytes;
 use etcd_base::secrets::without_secrets;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",

@@ -6,7 +6,7 @@ use etcd_config::InitialCluster;
 use etcd_core::membership::{Member, cluster_id};
 use etcd_platform::net::url;
 
-use crate::log::log;
+use etcd_platform::logging::log;
 
 /// The term of the entries that bootstrap a cluster.
 pub(super) const TERM: u64 = 1;

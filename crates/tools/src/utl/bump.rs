@@ -4,14 +4,13 @@
 
 use std::path::Path;
 
-use crate::log::log;
 use etcd_archive::{Catalog, TimelineId};
 use etcd_base::disk::RealDisk;
 use etcd_base::go::{parse_uint, quote};
 use etcd_base::types::{BoxError, RestoreId, Revision};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 use etcd_storage::store::{self, Store};
 
 /// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen

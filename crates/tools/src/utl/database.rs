@@ -10,12 +10,11 @@ use etcd_archive::PathError;
 use etcd_base::disk::{RealDisk, StagedFile};
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_platform::logging::{Level, Line};
+use etcd_platform::logging::{Level, Line, log};
 use etcd_storage::bbolt::{BboltError, File};
 use etcd_storage::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 
 use super::diagnosis::{self, InvalidSnapshot};
-use crate::log::log;
 
 /// Interval between attempts to lock a file.
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);

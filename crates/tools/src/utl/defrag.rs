@@ -9,13 +9,12 @@ use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 use etcd_storage::bbolt::{File, write_beside};
 use etcd_storage::store::Size;
 
 use super::database::{self, Database};
 use super::edited::Edited;
-use crate::log::log;
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",

@@ -4,11 +4,10 @@ use etcd_base::disk::RealDisk;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
 use etcd_datadir::migration::{ExportError, Found, NEWEST, OLDEST, read, write};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 
 use super::etcd_version::parse;
 use super::migration_dry_run::directories;
-use crate::log::log;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
     let text = invocation.flags.text("to");

@@ -17,7 +17,6 @@ use super::backup_location::{BackupLocation, FROM};
 use super::wal_reader::MemberLog;
 use crate::GlobalFlags;
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
-use crate::log::log;
 use crate::print::json::push_value;
 use crate::print::{Printable, Printed};
 use crate::recovery_flags;
@@ -33,7 +32,7 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::prefix_end;
 use etcd_core::machine::{Command as SignalRequest, Request};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 use etcd_storage::store::RevisionRow;
 
 pub(super) static COMMAND: Command = Command {

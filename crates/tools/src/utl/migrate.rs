@@ -14,7 +14,7 @@ use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, FlagValue, Invocation};
 use etcd_config::COMPATIBLE_VERSION;
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 use etcd_storage::bbolt::{File, write_beside};
 use etcd_storage::store::{Bucket, BucketWrite};
 
@@ -22,7 +22,6 @@ use super::database::{self, Database, UpstreamFile};
 use super::edited::Edited;
 use super::etcd_version::{FIRST_NOTED, OLDEST, parse};
 use super::{downgrade, migration_dry_run, wal_version};
-use crate::log::log;
 
 pub(super) static COMMAND: Command = Command {
     name: "migrate",

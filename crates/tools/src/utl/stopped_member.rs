@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::latest_state::MemberRevision;
-use crate::log::log;
 use crate::scratch::private_scratch;
 use etcd_archive::Replay;
 use etcd_archive::storage::ScratchDirectory;
@@ -25,7 +24,7 @@ use etcd_core::auth::ROOT;
 use etcd_core::machine::{Fatal, Request};
 use etcd_core::mvcc::MvccError;
 use etcd_datadir::pairing::{self, Mismatch};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 use etcd_storage::bbolt::Offline;
 use etcd_storage::store::{
     self, Bucket, BucketRow, Frozen, Loaded, Remains, RevisionRow, Store, StoreError, shown_key,

@@ -10,7 +10,6 @@ use jiff::Timestamp;
 use super::backup_location::{BackupLocation, FROM};
 use super::status::check_snapshot;
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys, keys_in_name};
-use crate::log::log;
 use crate::print::say;
 use crate::scratch::private_scratch;
 use crate::{progress, recovery_flags};
@@ -19,7 +18,7 @@ use etcd_archive::{self as archive, TimelineId, local};
 use etcd_base::go::GoDuration;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 
 pub(super) static COMMAND: Command = Command {
     name: "verify",

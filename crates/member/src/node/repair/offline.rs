@@ -446,7 +446,7 @@ impl Repairer {
         let metadata = wal::metadata(&*self.disk, &settings.wal_dir).ok();
         let http = self.http();
         let find = async |url: String| {
-            let url = Url::parse(&url).map_err(PeerFailure::Failed)?;
+            let url = Url::parse(&url).map_err(|error| PeerFailure::Failed(error.to_string()))?;
             let asking = http.ask(&url, question("/members"), MEMBERS_BYTES_MAX);
             let response = tokio::time::timeout(MEMBERS_TIMEOUT, asking).await??;
             let cluster_id = number(response.headers(), &protocol::CLUSTER_ID, 16).unwrap_or(0);

@@ -24,8 +24,8 @@ use etcd_base::pb::archivepb::{
 use etcd_base::pb::etcdserverpb::{HashKvRequest, StatusRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_base::types::ClusterId;
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Error};
+use etcd_platform::logging::Logger;
 
 pub(super) struct MemberConnection {
     endpoint: String,

@@ -22,7 +22,7 @@ use etcd_base::go::{path_error, quote};
 use etcd_base::types::{BoxError, Origin, RestoreId, Revision};
 use etcd_cli::exit::Failure;
 use etcd_datadir::migration::snap_file;
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 use etcd_storage::bbolt::{
     BboltError, File, RowSource, SHA256_BYTES, has_sha256, verify_sha256, write_beside,
 };
@@ -34,7 +34,6 @@ use etcd_storage::store::{
 use super::options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 use super::source::RestoreSource;
 use super::version::check_version;
-use crate::log::log;
 use crate::utl::bootstrap::{self, NewCluster, TERM};
 use crate::utl::bump::{Bump, BumpedRevision};
 use crate::utl::member::compacted_until;

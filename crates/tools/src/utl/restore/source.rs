@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 use super::options::RestorePoint;
 use crate::archive_keys::ReaderKeys;
 use crate::latest_state::{ARCHIVER_LAG_MAX, MemberRevision, reachable_members};
-use crate::log::log;
 use crate::recovery_flags;
 use crate::utl::bump::{KnownRevisions, MARGIN};
 use etcd_archive::{
@@ -18,7 +17,7 @@ use etcd_archive::{
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::Origin;
 use etcd_cli::exit::Failure;
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 
 /// Interval between listings while an archiver may still be sending the latest changes.
 const LISTING_INTERVAL: Duration = Duration::from_secs(3);

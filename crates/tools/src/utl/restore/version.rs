@@ -4,11 +4,10 @@ use std::path::Path;
 
 use etcd_base::disk::RealDisk;
 use etcd_base::types::BoxError;
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, log};
 use etcd_storage::bbolt::{BboltError, File};
 use etcd_storage::store::Bucket;
 
-use crate::log::log;
 use crate::utl::edited::KEY_BUCKET;
 use crate::utl::etcd_version::parse;
 
