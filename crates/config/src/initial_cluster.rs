@@ -28,7 +28,7 @@ pub struct InitialCluster(Vec<(String, Vec<Url>)>);
 pub enum InitialClusterError {
     /// The reason is that of the URL parser.
     #[error("{0}")]
-    InvalidUrl(String),
+    InvalidUrl(etcd_platform::net::UrlError),
     #[error(
         "couldn't find local name {} in the initial cluster configuration",
         quote(name)

@@ -22,7 +22,7 @@ use etcd_archive::{
     TimelineId, is_compressed, parse_time,
 };
 use etcd_base::secrets::without_secrets;
-use etcd_base::types::ClusterId;
+use etcd_base::types::{BoxError, ClusterId};
 use etcd_cli::exit::Failure;
 use etcd_config::Config;
 use etcd_tools::archive_keys::{ReaderKeys, identity_argument};
@@ -233,13 +233,13 @@ impl RestoreSource {
             )
             .await
             {
-                Err(RecoveryError::NotCovered(error)) => error,
-                found => return Ok(found?),
+                Err(error) if is_not_covered(&error) => error,
+                found => return found,
             };
             if began.elapsed() >= ARCHIVER_LAG_MAX.min(host.timeout())
                 || !may_arrive(&archive, wanted.target, has_archiver)
             {
-                return Err(error.into());
+                return Err(error);
             }
             host.report
                 .waiting("for the archiver to send the latest changes".to_owned());
@@ -371,12 +371,28 @@ pub(crate) fn later_writes(member: &MemberRevision, revision: i64) -> String {
     )
 }
 
+/// The archive ends at a revision that this host's member has passed.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the latest state cannot be restored: {shortfall}. Add --accept-earlier to restore revision {revision}, or continue with \
+     this member's data: see etcd cluster recover"
+)]
+struct BehindMember {
+    shortfall: String,
+    revision: i64,
+}
+
+/// Whether an archiver may yet send what is missing.
+fn is_not_covered(error: &BoxError) -> bool {
+    error.is::<BehindMember>() || matches!(error.downcast_ref(), Some(RecoveryError::NotCovered(_)))
+}
+
 async fn find_archived(
     (archive, location, scratch): (&Archive, &str, &Path),
     (wanted, source): (&RecoveryOptions, &RestoreSource),
     member: Option<&MemberRevision>,
     is_predecessor: impl Fn(ClusterId) -> bool,
-) -> Result<FoundState, RecoveryError> {
+) -> Outcome<FoundState> {
     let Coverage {
         timeline,
         snapshot,
@@ -410,23 +426,20 @@ async fn find_archived(
     }
     if let Some(member) = member.filter(|it| source.would_lose(&found, it, highest)) {
         if is_printed {
-            return Err(RecoveryError::Failed(later_writes(member, highest)));
+            return Err(later_writes(member, highest).into());
         }
-        let reason = member.shortfall(highest, timeline.ends().unwrap_or_default());
-        return Err(RecoveryError::NotCovered(format!(
-            "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {highest}, or continue \
-             with this member's data: see etcd cluster recover"
-        )));
+        let shortfall = member.shortfall(highest, timeline.ends().unwrap_or_default());
+        return Err(BehindMember {
+            shortfall,
+            revision: highest,
+        }
+        .into());
     }
     Ok(found)
 }
 
 /// Fails if another cluster, such as a copy for a test, has continued the archive of this member's.
-fn require_own_history(
-    catalog: &Catalog,
-    selected: &Timeline,
-    member: &MemberRevision,
-) -> Result<(), RecoveryError> {
+fn require_own_history(catalog: &Catalog, selected: &Timeline, member: &MemberRevision) -> Outcome {
     let is_own = |timeline: &&Timeline| timeline.id.cluster_id == member.cluster_id;
     let own = catalog.timelines.iter().rfind(is_own);
     let is_continued = own.is_some_and(|own| own.id.generation < selected.id.generation);
@@ -442,10 +455,10 @@ fn require_own_history(
         && member.revision > 1
         && (!is_related || has_own_writes || member.is_ahead_of(catalog))
     {
-        return Err(RecoveryError::Ambiguous(format!(
+        return Err(format!(
             "this location holds several clusters: choose with --timeline={} (the later one) or --timeline={} (this member's)",
             selected.id.cluster_id, member.cluster_id
-        )));
+).into());
     }
     Ok(())
 }

@@ -11,7 +11,6 @@ use etcd_client::Endpoint;
 use etcd_config::{ServiceConfig, host_root};
 use etcd_doctor::EndpointFacts;
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
-use etcd_platform::net::{HttpClient, HttpOptions};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -49,27 +48,8 @@ pub(super) async fn explain(
 }
 
 async fn is_peer_port(spec: &Spec, endpoint: &str) -> Option<bool> {
-    let endpoint = Endpoint::parse(endpoint);
-    let tls = endpoint.tls(spec.tls.load().ok()?).ok()?;
-    let url = endpoint.url(tls.is_some()).ok()?;
-    let http = HttpClient::new(HttpOptions {
-        tls,
-        dial_timeout: QUERY_TIMEOUT,
-        pause_max: QUERY_TIMEOUT,
-        ..HttpOptions::default()
-    });
-    let response = timeout(
-        QUERY_TIMEOUT,
-        http.get(&url, "/members", RESPONSE_BYTES_MAX),
-    )
-    .await;
-    Some(
-        response
-            .ok()?
-            .ok()?
-            .headers()
-            .contains_key("x-etcd-cluster-id"),
-    )
+    let response = spec.probe(endpoint, "/members", QUERY_TIMEOUT, RESPONSE_BYTES_MAX);
+    Some(response.await?.headers().contains_key("x-etcd-cluster-id"))
 }
 
 fn is_of_local_service(endpoint: &str) -> bool {
