@@ -12,6 +12,7 @@ use etcd_base::disk::{REBUILD, RealDisk, parent_of};
 use etcd_config::Config;
 use etcd_datadir::migration::{StoredMember, summarize, summarize_database};
 use etcd_pki::files::{self, FileAccess};
+use etcd_platform::diagnostic::shell_word;
 use etcd_storage::store::StoreError;
 use etcd_storage::wal;
 
@@ -59,8 +60,8 @@ pub(super) fn salvaged(config: &Config) -> Outcome<Option<StoredMember>> {
         _ => format!(
             "Recover on another member, or save what is readable with etcdutl snapshot save FILE --data-dir {} --wal-dir {} \
              --omit-damaged and restore that",
-            parent_of(&member_dir).display(),
-            wal_dir.display()
+            shell_word(&parent_of(&member_dir).to_string_lossy()),
+            shell_word(&wal_dir.to_string_lossy())
         ),
     };
     let cause = error.to_string();

@@ -10,9 +10,10 @@ use crate::backup::revisions;
 use crate::host::network::is_loopback;
 use etcd_archive::{at_millisecond, local};
 use etcd_base::secrets::without_secrets;
-use etcd_config::{Config, shell_word};
+use etcd_config::Config;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::ClusterMember;
+use etcd_platform::diagnostic::shell_word;
 
 /// The journal entries of a host that has joined with `--learner`, and of one whose data is that of
 /// a drill.

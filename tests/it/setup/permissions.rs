@@ -175,13 +175,13 @@ fn credentials_are_not_issued_while_they_would_permit_more_than_is_asked() {
     host.etcdctl("user grant-role web audit");
     is_rejected_until(
         r#"write access to the key "/web/k""#,
-        "user revoke-role web 'audit'",
+        "user revoke-role web audit",
     );
     host.etcd("cert issue web --renew");
     host.etcdctl("user delete web");
     is_rejected_until(
         r#"the prefix "/old/""#,
-        "role revoke-permission web --prefix -- '/old/'",
+        "role revoke-permission web --prefix -- /old/",
     );
 
     host.etcdctl("auth disable");

@@ -22,6 +22,7 @@ use etcd_base::types::{ClusterId, RestoreId};
 use etcd_client::Client;
 use etcd_config::{self as config, Config};
 use etcd_pki::files;
+use etcd_platform::diagnostic::shell_word;
 use etcd_tools::backup_details::LAST_SENT;
 use etcd_tools::backup_details::WAL_VARIABLE;
 use etcd_tools::latest_state::ARCHIVER_LAG_MAX;
@@ -348,7 +349,7 @@ async fn check_owner(
          etcd cluster init without --backup-to, then etcd cluster restore --from {}, then this command",
         newest.id.cluster_id,
         local(ends),
-        shlex::try_quote(&location)?
+        shell_word(&location)
     )
     .into())
 }

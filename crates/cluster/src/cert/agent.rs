@@ -62,7 +62,7 @@ impl LocalMember for ConfiguredMember {
         let members = api::members(&client)
             .await
             .map_err(|error| format!("no quorum: {error}"))?;
-        let service = ServiceConfig::read(&self.root, None)?;
+        let service = ServiceConfig::read(&self.root, None).map_err(|error| error.to_string())?;
         let settings = INHERITED
             .iter()
             .filter_map(|name| Some(((*name).to_owned(), service.variable(name)?.to_owned())));

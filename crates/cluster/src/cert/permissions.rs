@@ -14,6 +14,7 @@ use etcd_base::go::quote;
 use etcd_base::pb::authpb::{Permission, permission};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::prefix_end;
+use etcd_platform::diagnostic::shell_word;
 
 /// A record's name is this and the application's name, which cannot contain a colon.
 const RECORD: &str = "etcd-ansible:granted:";
@@ -56,7 +57,7 @@ pub(super) async fn require_no_others(
     for role in roles.iter().filter(|it| *it != name) {
         let granted = api.permissions_of(role).await?.unwrap_or_default();
         if let Some(other) = granted.iter().find(|it| !is_within(it, wanted)) {
-            let role = shell_word(role.as_bytes());
+            let role = shell_word(role);
             return reject(&access(other), revoke_role(&role));
         }
     }
@@ -67,12 +68,13 @@ pub(super) async fn require_no_others(
         return Ok(());
     };
     let what = Vec::from_iter(others.iter().map(|it| access(it))).join(", and ");
-    let (key, end) = (shell_word(&first.key), &first.range_end);
+    let key = shell_word(&String::from_utf8_lossy(&first.key));
+    let end = &first.range_end;
     let range = match &end[..] {
         [] => format!("-- {key}"),
         _ if *end == prefix_end(&first.key) => format!("--prefix -- {key}"),
         [0] => format!("--from-key -- {key}"),
-        _ => format!("-- {key} {}", shell_word(end)),
+        _ => format!("-- {key} {}", shell_word(&String::from_utf8_lossy(end))),
     };
     let more = if others.len() > 1 { " and so on" } else { "" };
     reject(
@@ -114,10 +116,6 @@ fn access(permission: &Permission) -> String {
         permission::Type::Readwrite => "read and write",
     };
     format!("{kind} access to {}", keys(permission))
-}
-
-fn shell_word(text: &[u8]) -> String {
-    format!("'{}'", String::from_utf8_lossy(text).replace('\'', r"'\''"))
 }
 
 /// Records the permissions that an application is about to get. An application without any gets an

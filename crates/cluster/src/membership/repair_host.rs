@@ -223,7 +223,7 @@ fn require_room(config: &Config, is_learner: bool) -> Outcome {
     let problem = peeked
         .ok()
         .and_then(|(_, bytes)| quota::problem(config, bytes, is_learner));
-    match problem.filter(|it| it.is_error) {
+    match problem.filter(|it| it.is_critical()) {
         Some(problem) => Err(format!("{problem}, and repeat this command").into()),
         None => Ok(()),
     }

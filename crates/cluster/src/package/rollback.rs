@@ -36,7 +36,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     let mut installations = vec![match (is_unpacked, is_upstream) {
         (true, _) => current.clone(),
         (false, true) => current.clone().with(VENDOR_UNIT, DEBIAN_UNIT),
-        (false, false) => current.clone().with_earlier_unit(),
+        (false, false) => current.clone().with_own_unit(),
     }];
     // If dpkg is interrupted, this package's unit stays.
     installations.extend((!is_unpacked && !former::is_unfinished(host)).then_some(current));
@@ -51,9 +51,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     }
     for unit in running::expand(host, [INSTANCES]).await? {
         let instance = former.service(&unit)?;
-        if !running::runs_other_program(host, &instance)
-            && (is_upstream || !instance.fits_earlier_sandbox())
-        {
+        if !running::runs_other_program(host, &instance) && is_upstream {
             return Err(format!(
                 "{unit} would not keep its data under that package: stop it, give it a unit of its own, and for upstream etcd convert \
                  its data with etcdutl migrate --to"

@@ -33,6 +33,7 @@ use etcd_config::Config;
 use etcd_core::membership::Votes;
 use etcd_pki::{ClusterMember, now, random_hex, time_text};
 use etcd_platform::logging;
+use etcd_platform::diagnostic::shell_command;
 use etcd_tools::latest_state::MemberRevision;
 use etcd_tools::utl::restore::{RestorePoint, cluster_id};
 use members::{current_members, members_of, own_member};
@@ -344,14 +345,9 @@ async fn require_stopped(
         return Ok(());
     }
     let keys = key_arguments(options);
-    let from = shlex::try_join(
-        source
-            .arguments
-            .iter()
-            .take(1)
-            .chain(&keys)
-            .map(String::as_str),
-    )?;
+    let from = shell_command(&Vec::from_iter(
+        source.arguments.iter().take(1).chain(&keys),
+    ));
     let advice = format!(
         "stop all other members first. On {}, run etcd cluster restore --prepare {from}, which checks that the host can read \
          the backup. If you have already begun the restore on another host, run the command that it printed here instead",

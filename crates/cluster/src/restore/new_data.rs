@@ -16,6 +16,7 @@ use crate::host::{Host, Outcome};
 use etcd_archive::{Target, local};
 use etcd_base::go::HumanBytes;
 use etcd_config::Config;
+use etcd_platform::diagnostic::shell_command;
 use etcd_tools::latest_state::MemberRevision;
 use etcd_tools::recovery_flags;
 use etcd_tools::utl::restore::{DataFormat, RestoreOptions, restore};
@@ -175,7 +176,7 @@ impl Staging {
         ]);
         words.extend(key_arguments(options));
         words.extend(progress.sha256.iter().map(|it| format!("--sha256={it}")));
-        let words = shlex::try_join(words.iter().map(String::as_str))?;
+        let words = shell_command(&words);
         progress.command = Some(format!("etcd cluster restore {words}"));
         Ok(progress)
     }

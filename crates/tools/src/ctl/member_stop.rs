@@ -72,7 +72,7 @@ fn judge(facts: &Facts, named: &[String]) -> Result<(Verdict, bool), Failure> {
         if let Some(error) = errors.find(|it| {
             ["user name", "auth", "permission"]
                 .iter()
-                .any(|part| it.contains(part))
+                .any(|part| it.to_string().contains(part))
         }) {
             return Err(Failure::error(format!(
                 "{error}: pass the credentials of a user with the root role"

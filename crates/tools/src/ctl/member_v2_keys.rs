@@ -12,6 +12,7 @@ use crate::global::Spec;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
+use etcd_platform::diagnostic::shell_command;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -40,13 +41,14 @@ pub(super) async fn require_none(spec: &Spec, members: &[pb::Member]) -> Result<
     let Some((url, keys)) = join_all(asked).await.into_iter().flatten().next() else {
         return Ok(());
     };
+    let first = format!("{url}/v2/keys{}?recursive=true", keys[0].key);
     let named = keys.iter().take(NAMED_KEYS_MAX).map(|it| quote(&it.key));
     Err(Failure::error(format!(
         "the cluster has keys of the v2 API, such as {}, which this etcd does not serve. Move their clients to v3 (Patroni: etcd3 \
-         instead of etcd) and delete them (curl -X DELETE '{url}/v2/keys{}?recursive=true'). To drop them instead, or if the \
+         instead of etcd) and delete them ({}). To drop them instead, or if the \
          new member runs upstream etcd, add --drop-v2-keys",
         Vec::from_iter(named).join(", "),
-        keys[0].key
+        shell_command(&["curl", "-X", "DELETE", &first])
     )))
 }
 

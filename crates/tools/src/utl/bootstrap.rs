@@ -34,8 +34,7 @@ pub(super) fn new_cluster(
 ) -> Result<NewCluster, BoxError> {
     let advertised = url::parse_list(advertised)?;
     let cluster = InitialCluster::parse(initial_cluster)?;
-    let checked = cluster.check_advertised(name, &advertised, &log);
-    checked.map_err(|mismatch| mismatch.text)?;
+    cluster.check_advertised(name, &advertised, &log)?;
     cluster.check_duplicates()?;
     let members = cluster.with_ids(token)?;
     let own = members.iter().find(|member| member.name == name);

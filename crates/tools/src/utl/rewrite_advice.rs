@@ -5,7 +5,7 @@ use std::path::Path;
 use etcd_base::disk::RealDisk;
 use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
-use etcd_config::shell_word;
+use etcd_platform::diagnostic::shell_word;
 
 /// The warning for an affected file; its last line is a shell command. `plaintext` is `path`, or
 /// its decrypted copy.

@@ -52,6 +52,7 @@ use etcd_core::membership::{Member, member_id};
 use etcd_core::reaction::full_disk::Necessity;
 use etcd_datadir::migration::{StoredMember, snap_file, summarize};
 use etcd_peer::{Transfer, known_restore_id, question};
+use etcd_platform::diagnostic::shell_word;
 use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{
@@ -258,12 +259,13 @@ impl Repairer {
 
     /// The error for corruption that remains, with the remedy that fits.
     fn explain(&self, corruption: &str, failure: RepairError) -> StartError {
-        let data_dir = parent_of(&self.settings.member_dir).display();
-        let (name, urls) = (&self.settings.name, self.settings.peer_urls.join(","));
+        let data_dir = shell_word(&parent_of(&self.settings.member_dir).to_string_lossy());
+        let name = shell_word(&self.settings.name);
+        let urls = shell_word(&self.settings.peer_urls.join(","));
         let wal_dir = &self.settings.wal_dir;
         let mut directories = format!("--data-dir {data_dir}");
         if *wal_dir != self.settings.member_dir.join("wal") {
-            directories += &format!(" --wal-dir {}", wal_dir.display());
+            directories += &format!(" --wal-dir {}", shell_word(&wal_dir.to_string_lossy()));
         }
         let mut rescue = "restore a backup".to_owned();
         if Store::exists(&*self.disk, &self.settings.member_dir) {

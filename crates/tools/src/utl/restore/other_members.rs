@@ -7,7 +7,7 @@ use crate::utl::backup_location::LOCATION_VARIABLE;
 use etcd_archive::Target;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_config::shell_word;
+use etcd_platform::diagnostic::shell_word;
 
 /// Flags that are the same for all members if they were given.
 const SHARED: [&str; 5] = [
