@@ -5,10 +5,13 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+mod check;
+mod diagnosis;
 mod discovery;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod server;
+mod startup;
 
 pub use etcd_tools::{etcdctl, etcdutl};
 

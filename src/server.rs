@@ -1,50 +1,30 @@
 //! The server process: connects configuration, node, listeners and service manager, and shuts them
 //! down in order. No decisions about data are made here.
 //!
-//! A process passes through `startup`, [`join`], [`supervise`] and `shutdown`. During a downgrade,
+//! A process passes through `phases`, [`join`], [`supervise`] and `shutdown`. During a downgrade,
 //! it then converts its data.
 
 mod announce;
 mod backup_metrics;
-mod bootstrap;
 mod browsers;
 mod catch_up;
-mod check;
 mod cluster_monitor;
-mod credentials;
-mod data_record;
-mod diagnosis;
 mod disk_findings;
 mod downgrade;
 mod drills;
 mod exit;
-mod hardened_check;
-mod listeners;
-mod lone_member;
-mod memory;
-mod memory_budget;
-mod move_check;
-mod old_peers;
-mod old_settings;
+pub(crate) mod listeners;
 mod overview;
-mod peer_check;
+mod phases;
 mod pitfall_monitor;
-mod port_check;
 mod problems;
 mod quota_metrics;
 mod quota_warning;
 mod reload;
-mod remedy;
-mod running_cluster;
-mod running_unit;
-mod second_directory;
-mod settings;
 mod shutdown;
 mod signals;
-mod startup;
 mod status;
 mod tls_metrics;
-mod witness;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -54,7 +34,9 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use crate::discovery;
+use crate::diagnosis::peer_check;
+use crate::startup::data_record;
+use crate::{check, discovery};
 use etcd_api::rpc::Audit;
 use etcd_base::disk::set_wait_handler;
 use etcd_base::secrets::without_secrets;
@@ -67,13 +49,13 @@ use etcd_platform::net::HttpClient;
 use etcd_platform::systemd::{self, Notifier};
 use etcd_platform::traces;
 use etcd_proxy as proxy;
-use exit::Stop;
+pub(crate) use exit::Stop;
 use listeners::Serving;
+use phases::{Aborted, OpenedMember, QUORUM_TIMEOUT};
 use problems::Problems;
 use reload::Reloader;
 use shutdown::StopCause;
 use signals::{SignalRequest, Signals};
-use startup::{Aborted, OpenedMember, QUORUM_TIMEOUT};
 
 /// Number of threads for blocking calls, and for workers that wait for the disk. Long reads and
 /// name lookups have their own threads. A failpoint can delay any number of tasks.
@@ -196,7 +178,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
         listeners,
         token_kind,
         peer_options,
-    } = match Box::pin(startup::run(config, &notifier, &mut signals, audit)).await {
+    } = match Box::pin(phases::run(config, &notifier, &mut signals, audit)).await {
         Ok(opened) => opened,
         Err(Aborted::Requested { is_downgrading }) => return Ok(is_downgrading),
         Err(Aborted::Failed(stop)) => return Err(stop),
@@ -273,7 +255,7 @@ async fn join(
             snapshot.map(|it| it.progress()),
         )
     };
-    let ready = startup::waiting(notifier, QUORUM_TIMEOUT, progress, running.ready());
+    let ready = phases::waiting(notifier, QUORUM_TIMEOUT, progress, running.ready());
     tokio::select! {
         // A member that is to stop must not report readiness.
         biased;

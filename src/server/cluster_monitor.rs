@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
 use super::drills;
 use super::problems::{ProblemSource, Problems};
+use crate::diagnosis::{self, LeaderHistory, MemberState, addresses};
 use etcd_base::types::MemberId;
 use etcd_config::{Config, Diagnostic};
 use etcd_core::membership::Member;

@@ -164,7 +164,7 @@ mod tests {
     fn a_failed_conversion_is_an_error_that_names_both_directories() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().display();
-        let config = crate::server::bootstrap::tests::config(&[
+        let config = crate::startup::bootstrap::tests::config(&[
             format!("--data-dir={path}/data"),
             format!("--wal-dir={path}/wal"),
         ]);

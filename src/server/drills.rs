@@ -4,8 +4,8 @@
 
 use futures_util::future::join_all;
 
-use super::diagnosis::MemberState;
-use super::diagnosis::peers::DIAGNOSIS_TIMEOUT;
+use crate::diagnosis::MemberState;
+use crate::diagnosis::peers::DIAGNOSIS_TIMEOUT;
 use etcd_base::types::MemberId;
 use etcd_config::{Config, Diagnostic};
 use etcd_core::membership::Member;

@@ -7,9 +7,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::bootstrap::StartRejection;
-use super::diagnosis::joining;
-use super::remedy;
+use crate::diagnosis::joining;
+use crate::startup::bootstrap::StartRejection;
+use crate::startup::remedy;
 use etcd_api::rpc::TokenOptionError;
 use etcd_config::{Config, Diagnostic, EXIT_CONFIG, EXIT_FAILURE, Fix};
 use etcd_member::node::{Exclusion, Failure, StartError};
@@ -22,7 +22,7 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 
 /// Why a member stopped or did not start.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stop {
+pub(crate) enum Stop {
     /// A restart cannot help unless something is changed: exits with status 78, on which service
     /// managers do not retry.
     Configuration(String),
@@ -100,7 +100,7 @@ struct ExitReport {
 
 impl Stop {
     /// Why a running member ended on its own; none: a thread has ended without a reason.
-    pub(super) fn ended(failure: Option<Failure>) -> Self {
+    pub(crate) fn ended(failure: Option<Failure>) -> Self {
         match failure.map(Self::from) {
             Some(Self::Failure(text)) => Self::Ended(text),
             Some(stop) => stop,
@@ -187,13 +187,13 @@ impl Stop {
     }
 
     /// The error with its setting and its fix, as a start would report it.
-    pub(super) fn into_problem(self, config: &Config) -> Diagnostic {
+    pub(crate) fn into_problem(self, config: &Config) -> Diagnostic {
         self.for_host(config).account().explained(config)
     }
 
     /// Reports to log and service manager why the member stopped or did not start. Returns the exit
     /// status.
-    pub(super) fn report(self, config: &Config) -> ExitCode {
+    pub(crate) fn report(self, config: &Config) -> ExitCode {
         if let Self::Rejected(rejection) = &self {
             logging::emit(Line::error("bootstrap failed").with("error", rejection.text.as_str()));
         }

@@ -32,7 +32,7 @@ const STREAMS_NOTICE: Duration = Duration::from_millis(200);
 /// meanwhile.
 const KEEP_ALIVES_GRACE: Duration = Duration::from_millis(250);
 /// Name of client sockets inherited from the service manager.
-pub(super) const CLIENT_SOCKET_NAME: &str = "client";
+pub(crate) const CLIENT_SOCKET_NAME: &str = "client";
 
 /// A socket and its protocols.
 struct Port {
@@ -43,7 +43,7 @@ struct Port {
 }
 
 /// Bound sockets that are not served yet.
-pub(super) struct Listeners {
+pub(crate) struct Listeners {
     client: Vec<Port>,
     peer: Vec<(Bound, bool)>,
     metrics: Vec<(Bound, bool)>,
@@ -52,7 +52,7 @@ pub(super) struct Listeners {
     connection_limits: ConnectionLimits,
 }
 
-pub(super) struct Serving {
+pub(crate) struct Serving {
     serving: listener::Serving,
     /// Listeners for other members, which stay open until the node has stopped.
     peers: listener::Serving,
@@ -69,13 +69,13 @@ pub(super) struct Serving {
     peer_addresses: Vec<String>,
     client_tls: Option<Arc<tls::Server>>,
     /// The TLS configurations of all listeners.
-    pub(super) tls: Vec<Arc<tls::Server>>,
+    pub(crate) tls: Vec<Arc<tls::Server>>,
 }
 
 impl Listeners {
     /// Binds all sockets. `connection_limits` limits the number of connections. Errors have etcd's
     /// texts. Addresses, certificates and names may become available after this start.
-    pub(super) fn bind(config: &Config, connection_limits: ConnectionLimits) -> Result<Self, Stop> {
+    pub(crate) fn bind(config: &Config, connection_limits: ConnectionLimits) -> Result<Self, Stop> {
         let listen = &config.listen;
         tracing::info!(
             "listen-peer-urls" = %List(&listen.peer_urls),
@@ -125,7 +125,7 @@ impl Listeners {
     }
 
     /// Runs a repair, during which the other members can have its requests confirmed.
-    pub(super) async fn during_repair<T>(
+    pub(crate) async fn during_repair<T>(
         &self,
         repair: impl Future<Output = T>,
     ) -> Result<T, Stop> {
@@ -142,7 +142,7 @@ impl Listeners {
     }
 
     /// Serves peers and metrics, which do not need a ready member.
-    pub(super) fn serve_before_ready(
+    pub(crate) fn serve_before_ready(
         self,
         config: &Config,
         node: &NodeHandle,
@@ -206,7 +206,7 @@ impl Listeners {
 
 impl Serving {
     /// Serves clients once the member is ready.
-    pub(super) fn serve_clients(
+    pub(crate) fn serve_clients(
         &self,
         config: &Config,
         node: &NodeHandle,
@@ -298,7 +298,7 @@ impl Serving {
 
     /// Reloads certificates, keys, CAs and CRLs; an unusable file leaves its old content in use.
     /// Returns a line for each error.
-    pub(super) fn reload_certificates(&self) -> String {
+    pub(crate) fn reload_certificates(&self) -> String {
         let errors = self.tls.iter().filter_map(|tls| tls.reload().err());
         errors
             .map(|error| format!("the previous TLS files remain in use: {error}\n"))
@@ -308,7 +308,7 @@ impl Serving {
     /// Stops accepting clients and drains the connected ones. Calls that they send before they
     /// notice are still served. New connections are refused, so that clients fail over, unless no
     /// other member could renew their leases.
-    pub(super) fn drain_clients(&self, is_only_voter: bool) {
+    pub(crate) fn drain_clients(&self, is_only_voter: bool) {
         self.client.lock().clear();
         if is_only_voter {
             self.serving.shutdown.begin_stalling();
@@ -318,12 +318,12 @@ impl Serving {
     }
 
     /// A handle for temporarily draining clients to other members.
-    pub(super) fn clients(&self) -> listener::Shutdown {
+    pub(crate) fn clients(&self) -> listener::Shutdown {
         self.serving.shutdown.clone()
     }
 
     /// Waits up to `grace` until all clients have drained, then closes their connections.
-    pub(super) async fn finish_clients(&self, grace: Duration) {
+    pub(crate) async fn finish_clients(&self, grace: Duration) {
         let end_streams = async {
             tokio::time::sleep(STREAMS_NOTICE).await;
             self.streams_end.cancel();
@@ -339,18 +339,18 @@ impl Serving {
         self.streams_end.cancel();
     }
 
-    pub(super) fn end_keep_alives(&self) {
+    pub(crate) fn end_keep_alives(&self) {
         self.keep_alives_end.cancel();
     }
 
     /// Closes the metrics ports and their connections.
-    pub(super) async fn finish_metrics(&self) {
+    pub(crate) async fn finish_metrics(&self) {
         self.metrics.shutdown.finish(Duration::ZERO).await;
     }
 
     /// Waits until the sampler has stored the time of the last change. It begins to do so in
     /// [`Self::finish_clients`].
-    pub(super) async fn finish_sampler(&self) {
+    pub(crate) async fn finish_sampler(&self) {
         let sampler = self.sampler.lock().take();
         if let Some(sampler) = sampler {
             // The sampler logs its own errors.
@@ -359,7 +359,7 @@ impl Serving {
     }
 
     /// Closes the connections of other members.
-    pub(super) async fn finish_peers(&self) {
+    pub(crate) async fn finish_peers(&self) {
         for address in &self.peer_addresses {
             tracing::info!(address, "stopping serving peer traffic");
         }
@@ -384,12 +384,12 @@ fn access(config: &Config) -> Access {
 }
 
 /// The TLS configuration for other members; `None` if no URL needs one.
-pub(super) fn peer_tls(config: &Config) -> Result<Option<Arc<tls::Server>>, Stop> {
+pub(crate) fn peer_tls(config: &Config) -> Result<Option<Arc<tls::Server>>, Stop> {
     load_tls("peer", &config.peer_tls, &config.listen.peer_urls, config)
 }
 
 /// The TLS configuration for clients.
-pub(super) fn client_tls(config: &Config) -> Result<Option<Arc<tls::Server>>, Stop> {
+pub(crate) fn client_tls(config: &Config) -> Result<Option<Arc<tls::Server>>, Stop> {
     let listen = &config.listen;
     let urls = [
         &listen.client_urls,
@@ -401,7 +401,7 @@ pub(super) fn client_tls(config: &Config) -> Result<Option<Arc<tls::Server>>, St
 }
 
 /// Binds all sockets at the same time and closes them again.
-pub(super) fn try_all(config: &Config) -> [Result<(), Stop>; 3] {
+pub(crate) fn try_all(config: &Config) -> [Result<(), Stop>; 3] {
     let listen = &config.listen;
     let peer = bind_all(&listen.peer_urls, listen.reuse_port);
     let client = client_ports(config);
@@ -554,7 +554,7 @@ const CLIENTS_FEW: usize = 1000;
 
 /// Raises the limit of file descriptors to the maximum, like Go programs do, and divides them. The
 /// error says how to get more.
-pub(super) fn connection_limits() -> Result<ConnectionLimits, String> {
+pub(crate) fn connection_limits() -> Result<ConnectionLimits, String> {
     let limit = getrlimit(Resource::RLIMIT_NOFILE);
     let (soft, hard) = limit.map_err(|error| format!("file descriptor limit: {error}"))?;
     let limit = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_monitor::settled;
-use super::peer_check::{PeerCheck, peer_urls};
 use super::problems::{ProblemSource, Problems};
-use super::second_directory::SecondDirectory;
+use crate::diagnosis::peer_check::{PeerCheck, peer_urls};
+use crate::diagnosis::second_directory::SecondDirectory;
 use etcd_config::diagnostics::{Pitfall, ProblemKind, pitfalls};
 use etcd_config::{Config, unread_files_of_this_process};
 use etcd_member::node::NodeHandle;

@@ -9,7 +9,7 @@ use super::disk_findings;
 use super::problems::Problems;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
-use super::witness;
+use crate::startup::witness;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
 use etcd_config::diagnostics::contradictions::Expected;

@@ -10,7 +10,9 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 
-use super::{Stop, bootstrap, memory_budget, second_directory};
+use super::{bootstrap, memory_budget};
+use crate::diagnosis::second_directory;
+use crate::server::Stop;
 use etcd_api::rpc::Audit;
 use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_config::{Config, Unit};
@@ -29,13 +31,13 @@ const PAGE_CACHE_PART: u64 = 256;
 const DIRECTORY_MODE: u32 = 0o700;
 
 /// Whether this member has started before.
-pub(super) fn has_begun(config: &Config) -> Result<bool, Stop> {
+pub(crate) fn has_begun(config: &Config) -> Result<bool, Stop> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     node::has_begun(&RealDisk, &member_dir, &wal_dir).map_err(Stop::from)
 }
 
 /// The settings of the node, except for the cluster it bootstraps or joins.
-pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
+pub(crate) fn node(config: &Config) -> Result<node::Settings, Stop> {
     bootstrap::check_cipher_suites(config).map_err(Stop::Configuration)?;
     let auto_compaction = config.auto_compaction.clone();
     let auto_compaction = auto_compaction.map_err(Stop::Configuration)?;
@@ -105,7 +107,7 @@ fn page_cache_bytes(config: &Config, memory_budget_bytes: u64) -> usize {
 }
 
 /// Opens the audit log if there is one.
-pub(super) fn audit(config: &Config) -> Result<Option<Arc<Audit>>, Stop> {
+pub(crate) fn audit(config: &Config) -> Result<Option<Arc<Audit>>, Stop> {
     let Some(audit) = &config.audit else {
         return Ok(None);
     };
@@ -153,7 +155,7 @@ fn texts(urls: &[etcd_platform::net::Url]) -> Vec<String> {
 
 /// Creates the data directory if necessary. Rejects one that is not writable or has data that is
 /// not from this server.
-pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
+pub(crate) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     let directory = &config.member.data_dir;
     touch(directory).map_err(|error| unusable(directory, &error))?;
     if has_empty_database(config) {
@@ -164,7 +166,7 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
 }
 
 /// Whether the files that a start writes are writable, without opening those of a running member.
-pub(super) fn check_access(config: &Config) -> Result<(), Stop> {
+pub(crate) fn check_access(config: &Config) -> Result<(), Stop> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let segments = wal_dir.read_dir().into_iter().flatten().flatten();
     let segments = segments.map(|entry| entry.path());
@@ -195,7 +197,7 @@ pub(super) fn check_access(config: &Config) -> Result<(), Stop> {
 
 /// Rejects directories that systemd deletes when the unit stops, because the next start would serve
 /// an empty store.
-pub(super) fn check_persistence(unit: &Unit, config: &Config) -> Result<(), Stop> {
+pub(crate) fn check_persistence(unit: &Unit, config: &Config) -> Result<(), Stop> {
     for path in config.member.canonical_dirs() {
         if let Some((setting, remedy)) = unit.discards(&path) {
             return Err(Stop::Configuration(format!(
@@ -224,7 +226,7 @@ fn has_empty_database(config: &Config) -> bool {
 }
 
 /// Lets the startup rebuild such a database from the WAL or the other members.
-pub(super) fn remove_empty_database(config: &Config) -> Result<(), Stop> {
+pub(crate) fn remove_empty_database(config: &Config) -> Result<(), Stop> {
     if has_empty_database(config) {
         let path = database_path(&config.member.member_dir());
         tracing::warn!(path = %path.display(), "removing an empty database file");
@@ -235,7 +237,7 @@ pub(super) fn remove_empty_database(config: &Config) -> Result<(), Stop> {
 }
 
 /// Explains why a data directory is not writable, with a fix if there is one.
-pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
+pub(crate) fn unusable(directory: &Path, error: &io::Error) -> Stop {
     let hint = match error.kind() {
         ErrorKind::ReadOnlyFilesystem => format!(
             "; if the kernel has remounted it after an error (see dmesg), check the disk and mount it read-write; if the unit has \

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::peer_check::peer_urls;
+use crate::diagnosis::peer_check::peer_urls;
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
 use etcd_datadir::migration::summarize;
@@ -17,11 +17,11 @@ use etcd_storage::store::Store;
 /// A peer that is silent for longer counts as stopped.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 4096;
-pub(super) const FIX: &str =
+pub(crate) const FIX: &str =
     "upgrade all members to etcd 3.5 first, or stop all of them and then migrate each in place";
 
 /// Before the data is converted, so that etcd 3.4 can still start on it.
-pub(super) async fn reject_migration(config: &Config, options: &HttpOptions) -> Result<(), String> {
+pub(crate) async fn reject_migration(config: &Config, options: &HttpOptions) -> Result<(), String> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     if Store::exists(&RealDisk, &member_dir) || config.cluster.force_new {
         return Ok(());
@@ -37,7 +37,7 @@ pub(super) async fn reject_migration(config: &Config, options: &HttpOptions) -> 
 }
 
 /// Describes the first peer that runs such a version.
-pub(super) async fn find(http: &HttpClient, peers: &[Url]) -> Option<String> {
+pub(crate) async fn find(http: &HttpClient, peers: &[Url]) -> Option<String> {
     let probes = peers.iter().map(|url| async move {
         let response = Box::pin(http.get(url, "/version", RESPONSE_BYTES_MAX));
         let response = tokio::time::timeout(TIMEOUT, response).await.ok()?.ok()?;

@@ -34,7 +34,7 @@ const PEER_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 const SOURCES_MAX: usize = 16;
 const RESPONSE_BYTES_MAX: usize = 4096;
 
-pub(super) struct PeerCheck {
+pub(crate) struct PeerCheck {
     http: HttpClient,
     /// `None` if the peer port sees no certificates that the check could see.
     listener: Option<Arc<tls::Server>>,
@@ -42,7 +42,7 @@ pub(super) struct PeerCheck {
 }
 
 /// The peer URLs of the other members.
-pub(super) fn peer_urls(own: MemberId, membership: &Membership) -> Vec<Url> {
+pub(crate) fn peer_urls(own: MemberId, membership: &Membership) -> Vec<Url> {
     let witness = membership.witness().map(|it| it.id);
     let members = membership.members();
     let others = members.filter(|it| it.id != own.0 && Some(it.id) != witness);
@@ -55,7 +55,7 @@ fn rejection(is_certain: bool, text: String, fix: &str) -> Diagnostic {
 }
 
 impl PeerCheck {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: &Config,
         options: HttpOptions,
         listener: Option<Arc<tls::Server>>,
@@ -71,7 +71,7 @@ impl PeerCheck {
     }
 
     /// Checks all peers at the same time. Those that do not respond are left to `diagnosis`.
-    pub(super) async fn problems(&self, urls: &[Url]) -> Vec<Diagnostic> {
+    pub(crate) async fn problems(&self, urls: &[Url]) -> Vec<Diagnostic> {
         let checks: Vec<_> = urls
             .iter()
             .filter(|url| url.is_tls())

@@ -9,7 +9,7 @@ use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-pub(super) fn derive() -> u64 {
+pub(crate) fn derive() -> u64 {
     let physical = nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |system| system.ram_total());
     let groups = Process::myself().and_then(|process| process.cgroups());
     let limits = groups.into_iter().flatten().filter_map(|group| {

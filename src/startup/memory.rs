@@ -11,7 +11,7 @@ use etcd_platform::logging;
 /// The number of `CAP_IPC_LOCK`, which lifts the limit on locked memory.
 const LOCK_CAPABILITY: u32 = 14;
 
-pub(super) fn lock_if_configured(config: &Config) -> Result<(), String> {
+pub(crate) fn lock_if_configured(config: &Config) -> Result<(), String> {
     if config.storage.memory_mlock
         && let Err(error) = lock()
     {

@@ -7,7 +7,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::Stop;
+use crate::server::Stop;
 use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::{Pitfall, ProblemKind};
 use etcd_config::{Config, Diagnostic, EXIT_FAILURE, host_root};
@@ -18,16 +18,16 @@ use etcd_storage::wal;
 /// The subdirectories of Debian's and Fedora's packages.
 const NESTED: [&str; 2] = ["default", "default.etcd"];
 
-pub(super) struct SecondDirectory {
-    pub(super) member_dir: PathBuf,
-    pub(super) contents: String,
-    pub(super) problem: Diagnostic,
+pub(crate) struct SecondDirectory {
+    pub(crate) member_dir: PathBuf,
+    pub(crate) contents: String,
+    pub(crate) problem: Diagnostic,
 }
 
 impl SecondDirectory {
     /// Ignores a member that no client has written to, such as the one that Debian's package
     /// starts.
-    pub(super) fn find(config: &Config) -> Option<Self> {
+    pub(crate) fn find(config: &Config) -> Option<Self> {
         let [own, wal_dir] = config.member.canonical_dirs();
         let data_dir = own.parent()?;
         let (other, (contents, _)) = nested_names()
@@ -78,7 +78,7 @@ fn nested_names() -> impl Iterator<Item = &'static str> {
 
 /// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert`
 /// or a restore into the other one.
-pub(super) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
+pub(crate) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
     if config.member.member_dir().exists() || config.settings.is_explicit("data-dir") {
         return Ok(());
     }

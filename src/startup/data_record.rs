@@ -197,7 +197,7 @@ impl DataRecord {
 }
 
 /// The error of a member whose unit has served keys that are elsewhere now, with its exit status.
-pub(super) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
+pub(crate) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
     let (settings, path) = (&config.settings, config.settings.data_record()?);
     let own = Place::of(config, path);
     let has_own_keys = || own.has_database() && own.may_have_keys();
@@ -268,7 +268,7 @@ pub(super) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
 
 /// Keeps the record of a running member.
 #[derive(Clone)]
-pub(super) struct Recorder {
+pub(crate) struct Recorder {
     node: NodeHandle,
     /// The file and what it says of the data, unless the member has no record.
     target: Option<Arc<Mutex<(PathBuf, Place)>>>,
@@ -276,7 +276,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     /// Replaces a record of other data, before clients can write to this.
-    pub(super) async fn start(config: &Config, node: NodeHandle) -> Self {
+    pub(crate) async fn start(config: &Config, node: NodeHandle) -> Self {
         let path = config.settings.data_record();
         let target = path.map(|path| (path.to_owned(), Place::of(config, path)));
         let recorder = Self { node, target: None };
@@ -296,7 +296,7 @@ impl Recorder {
     }
 
     /// Updates the record when the member is ready, and when it has got its first key.
-    pub(super) async fn run(self, ready: CancellationToken) {
+    pub(crate) async fn run(self, ready: CancellationToken) {
         ready.cancelled().await;
         let had_keys = self.has_keys();
         self.save().await;
@@ -308,7 +308,7 @@ impl Recorder {
         }
     }
 
-    pub(super) async fn save(&self) {
+    pub(crate) async fn save(&self) {
         let Some(target) = self.target.clone() else {
             return;
         };

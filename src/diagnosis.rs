@@ -6,11 +6,13 @@
 //!
 //! Invariant: the diagnosis only gives advice, and no advice deletes data.
 
-pub(super) mod addresses;
-pub(super) mod host;
-pub(super) mod joining;
-pub(super) mod peers;
+pub(crate) mod addresses;
+pub(crate) mod host;
+pub(crate) mod joining;
+pub(crate) mod peer_check;
+pub(crate) mod peers;
 mod rules;
+pub(crate) mod second_directory;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -22,11 +24,11 @@ use etcd_config::{Config, Diagnostic};
 use etcd_datadir::migration::may_have_client_data;
 use etcd_platform::net::HttpClient;
 use rules::Situation;
-pub(super) use state::{LeaderHistory, MemberState};
+pub(crate) use state::{LeaderHistory, MemberState};
 
 /// The problems, with causes before their consequences. Unless `has_keys` is set, the WAL is read
 /// to find out whether clients have written anything, if the advice depends on that.
-pub(super) async fn diagnose(
+pub(crate) async fn diagnose(
     config: &Config,
     http: &HttpClient,
     state: &MemberState,

@@ -11,10 +11,8 @@ use std::time::Duration;
 use super::exit::Stop;
 use super::listeners::Listeners;
 use super::signals::Signals;
-use super::{
-    announce, bootstrap, data_record, downgrade, listeners, lone_member, memory, old_peers,
-    settings,
-};
+use super::{announce, downgrade, listeners};
+use crate::startup::{bootstrap, data_record, lone_member, memory, old_peers, settings};
 use etcd_api::rpc::{Audit, TokenKind};
 use etcd_base::disk::{self, RealDisk};
 use etcd_config::diagnostics::{pitfalls, protection};
@@ -82,7 +80,7 @@ pub(super) async fn run(
     let token_kind = TokenKind::from_option(&config.auth_token)?;
     *audit = settings::audit(config)?;
     let limits = listeners::connection_limits().map_err(Stop::Configuration)?;
-    super::old_settings::reject_migration(config)?;
+    crate::startup::old_settings::reject_migration(config)?;
     // Not a configuration error: a restart succeeds once those peers have stopped.
     let rejected = Box::pin(old_peers::reject_migration(config, &settings.http)).await;
     rejected.map_err(Stop::Failure)?;

@@ -14,7 +14,7 @@ use std::{fs, io};
 use procfs::net::{TcpNetEntry, TcpState};
 
 use super::running_unit::RunningUnit;
-use super::{Stop, listeners};
+use crate::server::{Stop, listeners};
 use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_base::go::os_error_text;
 use etcd_config::Config;

@@ -17,7 +17,7 @@ use etcd_pki::{PkiStore, names};
 use etcd_platform::metrics::Metrics;
 use etcd_platform::systemd::{Finding, Urgency};
 
-pub(super) fn settings(config: &Config) -> WitnessSettings {
+pub(crate) fn settings(config: &Config) -> WitnessSettings {
     let shared = || PkiStore::below(&etcd_config::host_root()).path(names::WITNESS_CREDENTIALS);
     let client = StoreClient {
         credentials: config
@@ -106,7 +106,7 @@ impl WitnessStore for StoreClient {
     }
 }
 
-pub(super) fn label(state: WitnessState) -> &'static str {
+pub(crate) fn label(state: WitnessState) -> &'static str {
     match state.health {
         _ if state.is_single_copy => "SINGLE COPY",
         Some(Ok(())) => "witness ok",
@@ -116,7 +116,7 @@ pub(super) fn label(state: WitnessState) -> &'static str {
 }
 
 /// Why the witness does not help this member.
-pub(super) fn finding(node: &NodeHandle) -> Option<Finding> {
+pub(crate) fn finding(node: &NodeHandle) -> Option<Finding> {
     let state = node.witness()?;
     let text = match (state.health, state.rejected) {
         (Some(Err(error)), _) => format!("the witness is unavailable: {error}"),
@@ -131,7 +131,7 @@ pub(super) fn finding(node: &NodeHandle) -> Option<Finding> {
     })
 }
 
-pub(super) fn gather(node: &NodeHandle, metrics: &Metrics) {
+pub(crate) fn gather(node: &NodeHandle, metrics: &Metrics) {
     let states = node.witness().map(|state| {
         [
             Some(if state.health == Some(Ok(())) {

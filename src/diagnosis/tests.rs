@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use super::peers::{Peer, Response};
 use super::rules::Situation;
 use super::{LeaderHistory, MemberState, joining};
-use crate::server::bootstrap::tests::config;
+use crate::startup::bootstrap::tests::config;
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::{Config, Diagnostic, InitialCluster};

@@ -1,7 +1,7 @@
 //! Keeps a member from taking over the data of etcd 3.3 with TLS settings that would lock out its
 //! clients or peers.
 
-use super::Stop;
+use crate::server::Stop;
 use etcd_base::disk::RealDisk;
 use etcd_config::{Config, Tls};
 use etcd_datadir::migration::summarize;
@@ -9,7 +9,7 @@ use etcd_platform::net::Url;
 use etcd_storage::store::Store;
 
 /// Before the data is converted, so that etcd 3.3 can still start on it.
-pub(super) fn reject_migration(config: &Config) -> Result<(), Stop> {
+pub(crate) fn reject_migration(config: &Config) -> Result<(), Stop> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let Some(change) = change_of_meaning(config) else {
         return Ok(());
@@ -73,7 +73,7 @@ fn change_of_meaning(config: &Config) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::bootstrap::tests::config;
+    use crate::startup::bootstrap::tests::config;
 
     #[test]
     fn settings_with_which_etcd_3_3_admits_more_clients_are_named() {

@@ -4,7 +4,7 @@
 //! healthy clusters, each with its own holder of a lock. A member with keys does serve, because its
 //! clients need them, and adding the others needs a running member.
 
-use super::diagnosis::{self, LeaderHistory, MemberState};
+use crate::diagnosis::{self, LeaderHistory, MemberState};
 use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::ProblemKind;
 use etcd_config::diagnostics::contradictions::Expected;
@@ -17,7 +17,7 @@ use etcd_storage::wal;
 
 /// The error of a member that has always been alone, has never had a key, and lists others. It only
 /// reads the WAL, so the member may be running, or be upstream etcd.
-pub(super) async fn refusal(config: &Config, options: &HttpOptions) -> Option<Diagnostic> {
+pub(crate) async fn refusal(config: &Config, options: &HttpOptions) -> Option<Diagnostic> {
     let read = tokio::task::spawn_blocking({
         let config = config.clone();
         move || find(&config)

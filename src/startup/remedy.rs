@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Gid, Group, User, access, getegid, geteuid};
 
-use super::diagnosis::addresses;
+use crate::diagnosis::addresses;
 use etcd_config::{Config, Diagnostic, Fix};
 use etcd_platform::net::Url;
 
@@ -41,7 +41,7 @@ const KEY_READERS: &str = "ssl-cert";
 const LISTED_FILES_MAX: usize = 12;
 
 /// The reason in an error text of the system or of Go.
-pub(super) fn errno(text: &str) -> Option<Errno> {
+pub(crate) fn errno(text: &str) -> Option<Errno> {
     let known = [
         ("read-only file system", Errno::EROFS),
         ("permission denied", Errno::EACCES),
@@ -59,7 +59,7 @@ pub(super) fn errno(text: &str) -> Option<Errno> {
 
 /// Adds the setting and the fix to the reason for a failed start. It has to run as the member's
 /// user.
-pub(super) fn explain(config: &Config, mut problem: Diagnostic) -> Diagnostic {
+pub(crate) fn explain(config: &Config, mut problem: Diagnostic) -> Diagnostic {
     let text = &problem.text;
     let found = listener(config, text)
         .or_else(|| tls_file(config, text))

@@ -5,6 +5,12 @@
 //! Ports and files of a member that is running with the same data, or as the same unit, are its
 //! own: it would be stopped before the next start.
 
+mod credentials;
+mod hardened_check;
+mod move_check;
+mod port_check;
+mod running_unit;
+
 use std::ffi::CString;
 use std::fs;
 use std::io::{self, Read, Seek};
@@ -15,15 +21,12 @@ use std::path::{Path, PathBuf};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroups, setuid};
 
-use super::credentials::Credentials;
-use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
-use super::peer_check::{PeerCheck, peer_urls};
-use super::running_unit::{RunningUnit, load_problem};
-use super::second_directory::SecondDirectory;
-use super::{
-    Stop, bootstrap, data_record, hardened_check, listeners, lone_member, memory, move_check,
-    old_peers, port_check, settings,
-};
+use crate::diagnosis::peer_check::{PeerCheck, peer_urls};
+use crate::diagnosis::second_directory::SecondDirectory;
+use crate::diagnosis::{self, LeaderHistory, MemberState, addresses};
+use crate::server::{Stop, listeners};
+use crate::startup::{bootstrap, data_record, lone_member, memory, old_peers, settings};
+use credentials::Credentials;
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::{ProblemKind, pitfalls, protection, quota};
@@ -34,9 +37,10 @@ use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{self, Bucket};
 use etcd_storage::wal;
+use running_unit::{RunningUnit, load_problem};
 
 /// Checks a configuration on this host and reports what it has found.
-pub(super) fn run(mut check: Check) -> Done {
+pub(crate) fn run(mut check: Check) -> Done {
     if let (Some(replaced), Some(unit), Some(config)) =
         (&check.replaced_unit, &check.unit, &check.config)
     {
@@ -115,7 +119,7 @@ fn replacement_problems(
 
 /// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the
 /// default.
-pub(super) fn open_log(
+pub(crate) fn open_log(
     config: &Config,
     open: fn(&logging::Options) -> Result<(), LogError>,
 ) -> Result<(), LogError> {
@@ -297,7 +301,7 @@ async fn startup_errors(
     let forcing = forcing.and_then(|(it, node)| it.warning(node));
     step(node.map(|node| options = Some(node.http)));
     step(check_audit(check, &config));
-    step(super::old_settings::reject_migration(&config));
+    step(crate::startup::old_settings::reject_migration(&config));
     step(
         TokenKind::from_option(&config.auth_token)
             .map(drop)

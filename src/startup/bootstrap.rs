@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::diagnosis::{addresses, host, joining, peers};
 use super::running_cluster::{RunningCluster, ask_members};
+use crate::diagnosis::{addresses, host, joining, peers};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{MemberId, RestoreId};
@@ -34,18 +34,18 @@ const REPLACE: &str = "mount its data directory; if too few members are left for
 
 /// Why a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct StartRejection {
+pub(crate) struct StartRejection {
     /// etcd's text.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// What to do.
-    pub(super) fix: Box<Fix>,
+    pub(crate) fix: Box<Fix>,
     /// The options that are involved.
-    pub(super) options: &'static [&'static str],
+    pub(crate) options: &'static [&'static str],
     /// [`EXIT_CONFIG`] if restarting cannot help, [`EXIT_FAILURE`] if the problem may be temporary.
-    pub(super) exit_code: u8,
-    pub(super) is_from_discovery: bool,
+    pub(crate) exit_code: u8,
+    pub(crate) is_from_discovery: bool,
     /// Whether `fix` is to change the membership by hand.
-    pub(super) changes_members: bool,
+    pub(crate) changes_members: bool,
 }
 
 impl StartRejection {
@@ -81,7 +81,7 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
 }
 
 /// Predicts the error with which a member that has bootstrapped opens a database without a WAL.
-pub(super) fn check_no_database(config: &Config) -> Result<(), StartRejection> {
+pub(crate) fn check_no_database(config: &Config) -> Result<(), StartRejection> {
     let member_dir = config.member.member_dir();
     let awaits_repair = !matches!(RepairRequest::load(&RealDisk, &member_dir), Ok(None));
     // In this order, because the member may be making its first start.
@@ -181,7 +181,7 @@ fn failure(text: impl Into<String>, fix: impl Into<Fix>) -> StartRejection {
 
 /// The initial cluster as it is configured, or listed in DNS. With a discovery service it is this
 /// member alone, until the service names the others.
-pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRejection> {
+pub(crate) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRejection> {
     let cluster = &config.cluster;
     let text = |error: String| format!("error setting up initial cluster: {error}");
     if uses_discovery_service(config) {
@@ -208,12 +208,12 @@ pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
     }
 }
 
-pub(super) fn uses_discovery_service(config: &Config) -> bool {
+pub(crate) fn uses_discovery_service(config: &Config) -> bool {
     !config.cluster.discovery_service.endpoints.is_empty() || config.cluster.discovery_url.is_some()
 }
 
 /// Checks what can be checked without other members.
-pub(super) async fn check_cluster(
+pub(crate) async fn check_cluster(
     config: &Config,
     cluster: &InitialCluster,
 ) -> Result<(), StartRejection> {
@@ -249,7 +249,7 @@ pub(super) async fn check_cluster(
 }
 
 /// Determines the cluster that the member bootstraps or joins.
-pub(super) async fn bootstrap(
+pub(crate) async fn bootstrap(
     config: &Config,
     cluster: InitialCluster,
     http: &HttpClient,
@@ -528,7 +528,7 @@ fn match_names(
 }
 
 /// Checks the cipher suites, even if no URL uses TLS.
-pub(super) fn check_cipher_suites(config: &Config) -> Result<(), String> {
+pub(crate) fn check_cipher_suites(config: &Config) -> Result<(), String> {
     for suite in &config.client_tls.cipher_suites {
         tls::check_cipher_suite(suite).map_err(|error| error.to_string())?;
     }
@@ -536,7 +536,7 @@ pub(super) fn check_cipher_suites(config: &Config) -> Result<(), String> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use std::io;
     use std::sync::Arc;
 
@@ -593,7 +593,7 @@ pub(super) mod tests {
         });
     }
 
-    pub(in crate::server) fn config(flags: &[String]) -> Config {
+    pub(crate) fn config(flags: &[String]) -> Config {
         let program = std::iter::once("etcd".to_owned());
         let sources = Sources {
             words: program.chain(flags.iter().cloned()).collect(),

@@ -31,12 +31,12 @@ const CLUSTER_VERSION_MIN: Version = Version::new(3, 0, 0);
 
 /// A cluster as described by one of its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RunningCluster {
-    pub(super) id: ClusterId,
+pub(crate) struct RunningCluster {
+    pub(crate) id: ClusterId,
     /// The members, sorted by ID.
-    pub(super) members: Vec<Member>,
+    pub(crate) members: Vec<Member>,
     /// The snapshot from which it was restored. `None`: its members do not know.
-    pub(super) restore_id: Option<RestoreId>,
+    pub(crate) restore_id: Option<RestoreId>,
     /// Members that have run, as any of those that responded knows.
     published: BTreeSet<MemberId>,
 }
@@ -68,7 +68,7 @@ impl std::fmt::Display for RunningCluster {
 ///
 /// A member that lags behind may not know yet which members have run, and etcd does not know the
 /// restore ID. Those that respond soon after the first one are therefore considered as well.
-pub(super) async fn ask_members(
+pub(crate) async fn ask_members(
     http: &HttpClient,
     urls: &[Url],
     limit: Duration,
@@ -154,14 +154,14 @@ struct Versions {
 impl RunningCluster {
     /// Whether this member has voted, or acknowledged entries, so that it must not start without
     /// its data. A learner never has.
-    pub(super) fn has_participated(&self, id: MemberId) -> bool {
+    pub(crate) fn has_participated(&self, id: MemberId) -> bool {
         let member = self.members.iter().find(|member| member.id == id.0);
         member.is_some_and(|member| !member.is_learner) && self.published.contains(&id)
     }
 
     /// Whether a member of this version may join: at least one member must report a compatible
     /// cluster version, and none an incompatible one.
-    pub(super) async fn accepts_this_version(
+    pub(crate) async fn accepts_this_version(
         &self,
         own: MemberId,
         http: &HttpClient,
