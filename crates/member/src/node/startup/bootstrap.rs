@@ -41,11 +41,6 @@ impl Bootstrap {
         }
     }
 
-    /// The name of [`Self::new_cluster`] in earlier releases.
-    pub fn found(member_id: MemberId, members: Vec<Member>) -> Self {
-        Self::new_cluster(member_id, members)
-    }
-
     /// The metadata of the log.
     pub(crate) fn metadata(&self) -> Metadata {
         Metadata {

@@ -5,6 +5,7 @@
 //! two states is the true one.
 
 use crate::node::error::StartError;
+use crate::node::startup::error::UnusableData;
 use etcd_base::pb::conf_state_eq;
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::MemberId;
@@ -21,10 +22,7 @@ pub(super) fn check_voters(machine: &Machine, stored: &ConfState) -> Result<(), 
             || membership.is_removed(MemberId(*id))
     };
     match stored.voters.iter().find(|id| !is_known(id)) {
-        Some(id) => Err(StartError::Rejected(format!(
-            "member {id:x} is a voter, but is missing from the member list in the database: \
-             replace the member that this database belongs to with etcdctl member replace"
-        ))),
+        Some(id) => Err(UnusableData::UnlistedVoter(MemberId(*id)).into()),
         None => Ok(()),
     }
 }

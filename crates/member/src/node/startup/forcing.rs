@@ -4,9 +4,9 @@
 //! The file is written after the removals are in the log, and before the member runs. After a crash
 //! between the two, the member is still alone, so that forcing it again changes nothing.
 //!
-//! Upstream etcd and earlier releases leave no such file. Without it, only a running quorum of the
-//! other members shows that something is wrong, and the member does not start. It notes that in the
-//! same file, because a supervisor repeats the start until one finds another member down.
+//! Upstream etcd leaves no such file. Without it, only a running quorum of the other members shows
+//! that something is wrong, and the member does not start. It notes that in the same file, because
+//! a supervisor repeats the start until one finds another member down.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
+use crate::node::startup::error::UnavailableData;
 use etcd_base::disk::{Disk, RealDisk, read_file, replace_file};
 use etcd_base::types::ClusterId;
 use etcd_core::membership::{Member, majority};
@@ -38,6 +39,28 @@ pub enum Forcing {
     RemovesOthers,
     AlreadyDone,
     /// It has acted, and the data may since have been moved or copied.
+    MayBeCopy,
+    QuorumRuns,
+}
+
+/// Why a member must not start with `--force-new-cluster`. Ignoring the option would let a copy
+/// join the cluster in place of its stopped original, and pass on the writes that were meant for
+/// the copy.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "--force-new-cluster is set, but {cause}: remove the option. If this data is a copy, keep the option, and give it \
+     {other} --listen-peer-urls and --initial-advertise-peer-urls. To abandon the other members, stop them, and delete \
+     member/{NAME} in the data directory",
+    cause = match self {
+        Self::MayBeCopy => "it has already acted on this data, in another directory or with other peer URLs",
+        Self::QuorumRuns => "a quorum of the other members is running, or was at an earlier start",
+    },
+    other = match self {
+        Self::MayBeCopy => "another directory, and other",
+        Self::QuorumRuns => "other",
+    }
+)]
+pub enum ForcingRefused {
     MayBeCopy,
     QuorumRuns,
 }
@@ -119,25 +142,13 @@ impl Forcing {
         Some(decide(facts))
     }
 
-    /// Why the member must not start. Ignoring the option would let a copy join the cluster in
-    /// place of its stopped original, and pass on the writes that were meant for the copy.
-    pub fn refusal(self) -> Option<String> {
-        let (cause, other) = match self {
-            Self::RemovesNobody | Self::RemovesOthers | Self::AlreadyDone => return None,
-            Self::MayBeCopy => (
-                "it has already acted on this data, in another directory or with other peer URLs",
-                "another directory, and other",
-            ),
-            Self::QuorumRuns => (
-                "a quorum of the other members is running, or was at an earlier start",
-                "other",
-            ),
-        };
-        Some(format!(
-            "--force-new-cluster is set, but {cause}: remove the option. If this data is a copy, keep the option, and give it \
-             {other} --listen-peer-urls and --initial-advertise-peer-urls. To abandon the other members, stop them, and delete \
-             member/{NAME} in the data directory"
-        ))
+    /// Fails if the member must not start.
+    pub fn check(self) -> Result<(), ForcingRefused> {
+        match self {
+            Self::RemovesNobody | Self::RemovesOthers | Self::AlreadyDone => Ok(()),
+            Self::MayBeCopy => Err(ForcingRefused::MayBeCopy),
+            Self::QuorumRuns => Err(ForcingRefused::QuorumRuns),
+        }
     }
 
     /// What the operator may not expect, and what to do about it.
@@ -158,8 +169,8 @@ impl Forcing {
         }
     }
 
-    /// Clears the option in `settings` if it has acted before. Fails with [`Self::refusal`].
-    pub async fn resolve(settings: &mut Settings) -> Result<(), String> {
+    /// Clears the option in `settings` if it has acted before. Fails like [`Self::check`].
+    pub async fn resolve(settings: &mut Settings) -> Result<(), ForcingRefused> {
         let forcing = Self::predict(settings).await;
         let updated = match forcing {
             None => forget(settings),
@@ -177,7 +188,7 @@ impl Forcing {
             let path = path(settings);
             tracing::warn!(path = %path.display(), %error, "failed to update the record of --force-new-cluster");
         }
-        forcing.and_then(Self::refusal).map_or(Ok(()), Err)
+        forcing.map_or(Ok(()), Self::check)
     }
 }
 
@@ -197,7 +208,7 @@ async fn lists(http: &HttpClient, member: &Member, cluster: ClusterId, own: u64)
 /// Records that the option has acted.
 pub(crate) fn record(disk: &dyn Disk, settings: &Settings) -> Result<(), StartError> {
     write(disk, settings, &place(settings))
-        .map_err(|error| failed(format!("write {}: {error}", path(settings).display())))
+        .map_err(|error| failed(UnavailableData::io("write", &path(settings), error)))
 }
 
 fn write(disk: &dyn Disk, settings: &Settings, content: &[u8]) -> io::Result<()> {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::node::error::{StartError, failed};
+use crate::node::startup::error::{UnavailableData, UnusableData};
 use crate::node::startup::migration::find;
 use etcd_base::disk::{Access, Disk};
 use etcd_storage::store::{Mark, Store, database_path};
@@ -20,34 +21,26 @@ pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Sta
             // There is no foreign data next to a member of this server, nor below one.
             return Ok(());
         }
-        let reason = match find(disk, other)? {
+        let unusable = match find(disk, other)? {
             Mark::None | Mark::Native => continue,
             // It is migrated when the member starts.
             Mark::Database if other == member_dir => return Ok(()),
             Mark::InProgress => {
-                let reason = format!("a snapshot is being restored into {}", data_dir.display());
-                return Err(failed(reason));
+                let data_dir = data_dir.to_owned();
+                return Err(failed(UnavailableData::RestoreInProgress { data_dir }));
             }
-            Mark::Interrupted if has_lost_database(disk, other) => format!(
-                "{} is empty: remove only that file and start with --data-dir={}, to rebuild it from the WAL or the other members",
-                database_path(other).display(),
-                other.parent().unwrap_or(other).display(),
-            ),
-            Mark::Interrupted => format!(
-                "restoring a snapshot into {directory} was interrupted: repeat etcdutl snapshot restore with --data-dir \
-                 {directory}, or remove {} to start with an empty cluster",
-                other.display(),
-                directory = other.parent().unwrap_or(other).display(),
-            ),
-            Mark::Database => format!(
-                "{other} belongs to another etcd package: stop that etcd, then run mv {other} {own} to migrate the data \
-                 at the next start (or start with --data-dir={directory}); remove it to start with an empty cluster",
-                other = other.display(),
-                own = member_dir.display(),
-                directory = other.parent().unwrap_or(other).display(),
-            ),
+            Mark::Interrupted if has_lost_database(disk, other) => UnusableData::EmptyDatabase {
+                member_dir: other.to_owned(),
+            },
+            Mark::Interrupted => UnusableData::InterruptedRestore {
+                member_dir: other.to_owned(),
+            },
+            Mark::Database => UnusableData::OtherPackage {
+                member_dir: other.to_owned(),
+                own_member_dir: member_dir.to_owned(),
+            },
         };
-        return Err(StartError::Rejected(reason));
+        return Err(unusable.into());
     }
     Ok(())
 }

@@ -9,6 +9,7 @@
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::{AutoRepair, Settings};
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
+use crate::node::startup::error::UnavailableData;
 use etcd_base::disk::Disk;
 use etcd_base::pb::raftpb::{Entry, EntryType, HardState};
 use etcd_core::membership::{ConfigurationChange, Membership};
@@ -113,7 +114,7 @@ pub(crate) fn record_snapshot(
     let (dir, conf_state) = (settings.member_dir.join("snap"), &database.conf_state);
     // Tools that read the log begin at the newest snapshot record that has such a file.
     snap_file::write(disk, &dir, at, conf_state.clone(), membership.to_tree())
-        .map_err(|error| failed(format!("write to {}: {error}", dir.display())))?;
+        .map_err(|error| failed(UnavailableData::io("write to", &dir, error)))?;
     wal.append(Some(state), &[])?;
     Ok(wal.append_snapshot(at.0, at.1, conf_state)?)
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
+use crate::node::startup::error::{UnavailableData, UnusableData};
 use crate::node::startup::state::load_state;
 use etcd_base::disk::{Disk, DiskFile, create_dir_all, parent_of};
 use etcd_datadir::migration::{self, Found, Rejection, UpstreamMember, snap_file};
@@ -29,7 +30,7 @@ impl From<Rejection> for StartError {
         if rejection.is_transient() {
             failed(rejection)
         } else {
-            Self::Rejected(rejection.to_string())
+            UnusableData::Migration(rejection).into()
         }
     }
 }
@@ -105,7 +106,7 @@ fn set_aside_if_overtaken(disk: &Arc<dyn Disk>, member_dir: &Path) -> Result<(),
         let staged = store::staged_path(member_dir);
         let renamed = disk.rename(&staged, &staged.with_extension("redb.before-migrate"));
         let renamed = renamed.and_then(|()| disk.sync_dir(parent_of(&staged)));
-        renamed.map_err(|error| failed(format!("rename {}: {error}", staged.display())))?;
+        renamed.map_err(|error| failed(UnavailableData::io("rename", &staged, error)))?;
     }
     Ok(())
 }
@@ -167,7 +168,7 @@ fn convert(
     // files.
     let snap_dir = settings.member_dir.join("snap");
     let written = member.write_snap_file(&**disk, &snap_dir);
-    written.map_err(|error| failed(format!("write to {}: {error}", snap_dir.display())))?;
+    written.map_err(|error| failed(UnavailableData::io("write to", &snap_dir, error)))?;
     drop(lock);
     let extended = member.extend_log(disk, &settings.wal_dir);
     extended.map_err(failed)?;
@@ -237,11 +238,11 @@ fn set_aside(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StartError> 
         Ok(kept)
     };
     move_files().map_err(|error| {
-        let (from, to) = (snap_dir.display(), parent.join(FORMER_FILES));
-        failed(format!(
-            "move the files in {from} to {}: {error}",
-            to.display()
-        ))
+        failed(UnavailableData::Move {
+            from: snap_dir.clone(),
+            to: parent.join(FORMER_FILES),
+            error,
+        })
     })
 }
 

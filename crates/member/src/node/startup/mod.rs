@@ -2,6 +2,8 @@
 
 pub(crate) mod bootstrap;
 mod configuration;
+pub(crate) mod error;
+pub(crate) mod file_failure;
 pub(crate) mod first_run;
 pub(crate) mod forcing;
 pub(crate) mod foreign_data;

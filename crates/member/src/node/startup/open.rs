@@ -17,13 +17,14 @@ use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::{
     BOOTSTRAP_TERM, force_new_cluster, initial_members, removed,
 };
+use crate::node::startup::error::{UnavailableData, UnusableData};
 use crate::node::startup::foreign_data::reject_foreign_data;
 use crate::node::startup::lines;
 use crate::node::startup::log_end::{check_log, check_term, continue_after, may_lose_end};
 use crate::node::startup::migration::{migrate, reject_without_log};
 use crate::node::startup::state::{finish_install, load_state};
 use crate::node::threads::defragmentation::Defragmentation;
-use etcd_base::disk::{Disk, REBUILD, create_dir_all};
+use etcd_base::disk::{Disk, create_dir_all};
 use etcd_core::membership::Membership;
 use etcd_core::raft::Restored;
 use etcd_datadir::migration::has_every_entry;
@@ -74,7 +75,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
             // For etcd's tools, which find the beginning of the log by the files in it.
             create_dir_all(&**disk, &settings.member_dir.join("snap"))
         })
-        .map_err(|error| failed(format!("create {}: {error}", settings.member_dir.display())))?;
+        .map_err(|error| failed(UnavailableData::io("create", &settings.member_dir, error)))?;
     let mut found = open_store(disk, settings)?;
     if let Some(found) = &mut found {
         check_pairing(&**disk, settings, &found.1)?;
@@ -95,10 +96,8 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     if let Some(bootstrap) = newcomer {
         let whose = |log: Metadata| (log.node_id, log.cluster_id);
         if whose(metadata) != whose(bootstrap.metadata()) {
-            return Err(StartError::Rejected(format!(
-                "the log in {} was created for a different --initial-cluster and never used: remove it",
-                settings.wal_dir.display()
-            )));
+            let wal_dir = settings.wal_dir.clone();
+            return Err(UnusableData::UnusedLog { wal_dir }.into());
         }
         // A member that joins may have voted and taken entries before it lost its database.
         if bootstrap.is_new_cluster {
@@ -282,12 +281,11 @@ fn check_pairing(
     let Some(mismatch) = pairing::mismatch(disk, &settings.wal_dir, database)? else {
         return Ok(());
     };
-    Err(StartError::Rejected(format!(
-        "{} and the log in {} do not belong together: {mismatch}. Check --data-dir and --wal-dir (without --wal-dir, the log is in \
-         the data directory). If the database was replaced, put the original back, or move it away to rebuild it from another member",
-        database_path(&settings.member_dir).display(),
-        settings.wal_dir.display()
-    )))
+    Err(StartError::Rejected(UnusableData::Unpaired {
+        member_dir: settings.member_dir.clone(),
+        wal_dir: settings.wal_dir.clone(),
+        mismatch,
+    }))
 }
 
 /// Records what [`check_pairing`] needs at later starts.
@@ -317,21 +315,21 @@ fn open_log(
     let dir = &settings.wal_dir;
     if !wal::exists(&**disk, dir).map_err(failed)? {
         if database.is_some() {
-            return Err(failed(format!(
-                "the log directory {} is missing or empty, but {} exists: if --wal-dir has changed, move the log files there; \
-                 if this member was removed and added again, move the directory {} away; otherwise restore the log files, or \
-                 {REBUILD}",
-                dir.display(),
-                database_path(&settings.member_dir).display(),
-                settings.member_dir.display(),
-            )));
+            return Err(failed(UnavailableData::LogMissing {
+                member_dir: settings.member_dir.clone(),
+                wal_dir: dir.clone(),
+            }));
         }
         let parent = etcd_base::disk::parent_of(dir);
         create_dir_all(&**disk, parent)
-            .map_err(|error| failed(format!("create {}: {error}", parent.display())))?;
+            .map_err(|error| failed(UnavailableData::io("create", parent, error)))?;
         let metadata = match &settings.bootstrap {
             Some(bootstrap) => bootstrap.metadata(),
-            None => return Err(failed(format!("there is no log in {}", dir.display()))),
+            None => {
+                return Err(failed(UnavailableData::NoLog {
+                    wal_dir: dir.clone(),
+                }));
+            }
         };
         let wal =
             Wal::create(disk.clone(), dir, metadata, settings.wal_options()).map_err(failed)?;

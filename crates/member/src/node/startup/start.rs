@@ -240,7 +240,7 @@ impl Running {
         shared.read_pool.stop();
         let mut first_failure = || {
             let mut failures = std::iter::from_fn(|| self.failures.try_recv().ok());
-            failures.find(|it| !it.is_orderly).map_or(Ok(()), Err)
+            failures.find(|it| !it.is_orderly()).map_or(Ok(()), Err)
         };
         // Each stage is stopped by one that precedes it here, unless that has failed.
         for thread in self.threads {
@@ -268,23 +268,18 @@ fn spawn(
             space.failed(&error);
             // After enough restarts there is another leader, which does not know what this member
             // has lost.
-            let cause = match error.downcast_ref() {
-                Some(Rejected::LostData { .. }) => Some(format!("{error}; ")),
-                Some(Rejected::Diverged { .. }) => Some(format!(
-                    "{error}. To continue with it, and discard the leader's newer writes, stop the other members and run etcd \
-                     cluster recover here. Otherwise, "
-                )),
+            let exclusion = match error.downcast_ref() {
+                Some(lost @ Rejected::LostData { .. }) => Some(Exclusion::LostData(lost.clone())),
+                Some(ahead @ Rejected::Diverged { .. }) => {
+                    Some(Exclusion::AheadOfLeader(ahead.clone()))
+                }
                 _ => None,
             };
             let corruption = shared
                 .upgrade()
                 .and_then(|it| online::fatal_corruption(&it.reader, &it.repairs, Some(&error)));
-            let _ = failures.send(match (cause, corruption) {
-                (Some(cause), _) => Failure::from(Exclusion::Diverged {
-                    cause,
-                    remedy: "replace it with etcdctl member replace; if the others are too few for a quorum, run etcd cluster \
-                             recover on one of them".to_owned(),
-                }),
+            let _ = failures.send(match (exclusion, corruption) {
+                (Some(exclusion), _) => exclusion.into(),
                 (_, Some(corruption)) => Failure::new(name, corruption),
                 _ => Failure::new(name, error),
             });

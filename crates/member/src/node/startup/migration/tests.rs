@@ -105,7 +105,7 @@ fn start_on(disk: Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartErr
         etcd_core::raft::Config::new(opened.identity.member_id.0, 1),
         opened.restored.clone(),
     )
-    .map_err(|error| StartError::Rejected(format!("after the start: {error}")))?;
+    .map_err(|error| crate::node::Failure::new("after the start", error))?;
     let applied = opened.state.machine.applied_index();
     let entries = std::mem::take(&mut opened.restored.entries);
     for entry in entries.iter().filter(|entry| entry.index > applied) {
@@ -651,7 +651,7 @@ fn only_data_with_v2_keys_needs_the_operators_consent() {
             .err()
             .unwrap();
             assert!(
-                matches!(&error, StartError::Rejected(text) if text.contains("--drop-v2-keys")),
+                matches!(&error, StartError::Rejected(data) if data.to_string().contains("--drop-v2-keys")),
                 "{error}"
             );
             assert_eq!(listing(&state), before);

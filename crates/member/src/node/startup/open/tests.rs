@@ -61,7 +61,9 @@ impl Files {
     #[track_caller]
     fn assert_rejected(&self, database: &str, log: &str, why: Mismatch) {
         match self.start(database, log).map(drop) {
-            Err(StartError::Rejected(text)) => assert!(text.contains(&why.to_string()), "{text}"),
+            Err(StartError::Rejected(UnusableData::Unpaired { mismatch, .. })) => {
+                assert_eq!(mismatch, why)
+            }
             other => panic!("{other:?}"),
         }
     }
