@@ -17,12 +17,23 @@ use etcd_platform::systemd::InheritedListener;
 
 /// Listening failed; the text is upstream etcd's.
 #[derive(Debug, thiserror::Error)]
-#[error("listen {network} {address}: {step}: {}", os_error_text(.error))]
+#[error(
+    "listen {} {address}: {step}: {}",
+    network(address),
+    os_error_text(source)
+)]
 pub struct BindError {
-    network: &'static str,
-    address: String,
-    step: &'static str,
-    pub error: io::Error,
+    pub address: Address,
+    /// What has failed, such as `bind`.
+    pub step: &'static str,
+    pub source: io::Error,
+}
+
+fn network(address: &Address) -> &'static str {
+    match address {
+        Address::Tcp(..) => "tcp",
+        Address::Unix(_) => "unix",
+    }
 }
 
 /// A listening socket. Connections queue in it until it is served.
@@ -50,14 +61,10 @@ pub fn bind(address: &Address, reuse_port: bool) -> Result<Bound, BindError> {
 }
 
 fn bind_tcp(host: &str, port: u16, reuse_port: bool) -> Result<Bound, BindError> {
-    let failed = |step, error| {
-        let address = Address::Tcp(host.to_owned(), port).to_string();
-        BindError {
-            network: "tcp",
-            address,
-            step,
-            error,
-        }
+    let failed = |step, source| BindError {
+        address: Address::Tcp(host.to_owned(), port),
+        step,
+        source,
     };
     let no_address = || io::Error::from(io::ErrorKind::InvalidInput);
     // Not left to a resolver: without /etc/hosts there is no localhost.
@@ -102,11 +109,10 @@ fn listen_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> 
 
 fn bind_unix(path: &PathBuf) -> Result<Bound, BindError> {
     let local = path.display().to_string();
-    let failed = |step, error| BindError {
-        network: "unix",
-        address: path.display().to_string(),
+    let failed = |step, source| BindError {
+        address: Address::Unix(path.clone()),
         step,
-        error,
+        source,
     };
     // Only remove a socket left by the previous run, never another file.
     if fs::symlink_metadata(path).is_ok_and(|meta| meta.file_type().is_socket()) {

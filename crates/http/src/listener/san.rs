@@ -8,44 +8,65 @@ use futures_util::stream::FuturesUnordered;
 use rustls::pki_types::{CertificateDer, ServerName};
 
 use etcd_base::go::quote;
+use etcd_base::types::BoxError;
 use etcd_platform::net::Resolver;
-use etcd_platform::tls::Certificate;
+use etcd_platform::tls::{Certificate, Malformed, VerificationError};
 
 /// How long a lookup runs alone. Most certificates match early, so starting all lookups at once
 /// would waste queries and sockets.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(50);
 
+/// Why a certificate is not valid for the address that a client connects from. The texts are
+/// etcd's.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientAddressError {
+    #[error("x509: {0}")]
+    Malformed(Malformed),
+    /// The certificate has only other IP addresses.
+    #[error("x509: {0}")]
+    OtherAddresses(VerificationError),
+    #[error(
+        "tls: \"{client}\" does not match any of DNSNames [{}]{}",
+        Vec::from_iter(names.iter().map(quote)).join(" "),
+        lookup_failure.as_ref().map(|error| format!(" ({error})")).unwrap_or_default()
+    )]
+    OtherNames {
+        client: IpAddr,
+        names: Vec<String>,
+        lookup_failure: Option<BoxError>,
+    },
+}
+
 /// Matches the address of a client against the addresses and host names in its certificate. A
-/// certificate with neither is valid everywhere. Error texts are etcd's.
+/// certificate with neither is valid everywhere.
 pub async fn verify_client_address(
     certificate: &CertificateDer<'_>,
     client: IpAddr,
-) -> Result<(), String> {
+) -> Result<(), ClientAddressError> {
     let client = client.to_canonical();
-    let certificate =
-        Certificate::parse(certificate).map_err(|reason| format!("x509: {reason}"))?;
+    let certificate = Certificate::parse(certificate).map_err(ClientAddressError::Malformed)?;
     if certificate.has_source_address(client) || certificate.hosts().is_empty() {
         return Ok(());
     }
     let names: Vec<_> = certificate.dns_names().collect();
     if names.is_empty() {
         let checked = certificate.check_host(&ServerName::from(client));
-        return checked.map_err(|mismatch| format!("x509: {mismatch}"));
+        return checked.map_err(ClientAddressError::OtherAddresses);
     }
-    let outcome = match Resolver::of_system() {
-        Ok(resolver) => resolves_to(&resolver, &names, client).await,
-        Err(reason) => Err(reason),
+    let outcome: Result<_, BoxError> = match Resolver::of_system() {
+        Ok(resolver) => resolves_to(&resolver, &names, client)
+            .await
+            .map_err(Into::into),
+        Err(error) => Err(error.into()),
     };
-    let failure = match outcome {
-        Ok(true) => return Ok(()),
-        Ok(false) => String::new(),
-        Err(reason) => format!(" ({reason})"),
-    };
-    let names: Vec<_> = names.into_iter().map(quote).collect();
-    Err(format!(
-        "tls: \"{client}\" does not match any of DNSNames [{}]{failure}",
-        names.join(" ")
-    ))
+    match outcome {
+        Ok(true) => Ok(()),
+        outcome => Err(ClientAddressError::OtherNames {
+            client,
+            names: names.into_iter().map(str::to_owned).collect(),
+            lookup_failure: outcome.err(),
+        }),
+    }
 }
 
 /// Whether DNS knows the address by one of these names. Wildcards match only names found by reverse
@@ -101,7 +122,8 @@ mod tests {
         let verify = async |hosts: &[&str]| {
             let hosts: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
             let made = rcgen::generate_simple_self_signed(hosts).unwrap();
-            verify_client_address(made.cert.der(), [127, 0, 0, 1].into()).await
+            let verified = verify_client_address(made.cert.der(), [127, 0, 0, 1].into()).await;
+            verified.map_err(|error| error.to_string())
         };
         assert_eq!(verify(&[]).await, Ok(()));
         assert_eq!(verify(&["10.0.0.1", "127.0.0.1"]).await, Ok(()));
@@ -132,7 +154,7 @@ mod tests {
         let made = params.self_signed(&rcgen::KeyPair::generate().unwrap());
         let verified =
             verify_client_address(made.as_ref().unwrap().der(), [127, 0, 0, 1].into()).await;
-        assert_eq!(verified, Ok(()));
+        verified.unwrap();
     }
 
     #[tokio::test]

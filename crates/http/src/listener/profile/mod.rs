@@ -5,6 +5,7 @@
 
 mod format;
 
+use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -24,6 +25,30 @@ const SECONDS_MAX: u64 = 600;
 const NOT_SAMPLED: [&str; 3] = ["libgcc", "ld-linux", "vdso"];
 
 const INDEX: &str = "profile?seconds=30: a CPU profile for go tool pprof\n";
+
+#[derive(Debug, thiserror::Error)]
+enum ProfileError {
+    #[error("cpu profiling already in use")]
+    InUse,
+    #[error("the profiler needs a writable directory in TMPDIR or /tmp, and then a restart")]
+    NoTemporaryFile,
+    #[error("cancelled")]
+    Cancelled,
+    #[error(transparent)]
+    Profiler(pprof::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl From<pprof::Error> for ProfileError {
+    fn from(error: pprof::Error) -> Self {
+        match error {
+            pprof::Error::Running => Self::InUse,
+            pprof::Error::CreatingError => Self::NoTemporaryFile,
+            other => Self::Profiler(other),
+        }
+    }
+}
 
 /// Serves everything below `/debug/pprof/`.
 pub async fn profiles(uri: &Uri) -> HttpResponse {
@@ -56,10 +81,8 @@ async fn cpu(uri: &Uri) -> HttpResponse {
         .name("profile".to_owned())
         .spawn(record)
     {
-        Ok(_) => recorded
-            .await
-            .unwrap_or_else(|error| Err(error.to_string())),
-        Err(error) => Err(etcd_base::threads::cannot_start(error).to_string()),
+        Ok(_) => recorded.await.unwrap_or(Err(ProfileError::Cancelled)),
+        Err(error) => Err(etcd_base::threads::cannot_start(error).into()),
     };
     match recorded {
         Ok(profile) => {
@@ -78,21 +101,13 @@ async fn cpu(uri: &Uri) -> HttpResponse {
     }
 }
 
-fn record(duration: Duration, cancelled: &Receiver<()>) -> Result<Vec<u8>, String> {
-    let in_words = |error| match error {
-        pprof::Error::Running => "cpu profiling already in use".to_owned(),
-        pprof::Error::CreatingError => {
-            "the profiler needs a writable directory in TMPDIR or /tmp, and then a restart"
-                .to_owned()
-        }
-        other => other.to_string(),
-    };
+fn record(duration: Duration, cancelled: &Receiver<()>) -> Result<Vec<u8>, ProfileError> {
     let builder = pprof::ProfilerGuardBuilder::default().frequency(SAMPLES_PER_SECOND);
-    let profiler = builder.blocklist(&NOT_SAMPLED).build().map_err(in_words)?;
+    let profiler = builder.blocklist(&NOT_SAMPLED).build()?;
     if cancelled.recv_timeout(duration) != Err(RecvTimeoutError::Timeout) {
-        return Err("cancelled".to_owned());
+        return Err(ProfileError::Cancelled);
     }
-    let report = profiler.report().build().map_err(in_words)?;
+    let report = profiler.report().build()?;
     drop(profiler);
-    format::encode(&report).map_err(|error| error.to_string())
+    Ok(format::encode(&report)?)
 }
