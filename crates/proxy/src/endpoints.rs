@@ -1,5 +1,6 @@
 //! Endpoint discovery through DNS SRV records.
 
+use crate::error::ProxyError;
 use etcd_cli::Flags;
 use etcd_client::{Endpoint, TlsOptions, discover_records, probe};
 use etcd_platform::logging::List;
@@ -10,14 +11,14 @@ use etcd_platform::net::{Resolver, ServiceRecord};
 pub(super) async fn discover(
     flags: &Flags,
     cacert: &str,
-) -> Result<Vec<(String, ServiceRecord)>, String> {
+) -> Result<Vec<(String, ServiceRecord)>, ProxyError> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {
         return Ok(Vec::new());
     }
     let suffix = flags.text("discovery-srv-name");
-    let listed = discover_records(&Resolver::of_system()?, &domain, &suffix).await;
-    let listed = listed.map_err(|error| error.to_string())?;
+    let resolver = Resolver::of_system().map_err(ProxyError::resolver)?;
+    let listed = discover_records(&resolver, &domain, &suffix).await?;
     tracing::info!(
         "srv-server" = domain,
         endpoints = %List(&urls(&listed)),
@@ -31,7 +32,7 @@ pub(super) async fn discover(
         server_name: domain.clone(),
         ..TlsOptions::default()
     };
-    let tls = tls.load().map_err(|error| error.to_string())?;
+    let tls = tls.load()?;
     let mut valid = Vec::new();
     for (url, record) in listed {
         let found = if url.starts_with("https://") {

@@ -11,6 +11,7 @@
 mod abandoned;
 mod commands;
 mod endpoints;
+mod error;
 mod grpc;
 mod process;
 mod tcp;

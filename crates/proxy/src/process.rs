@@ -1,22 +1,23 @@
 //! Process setup for both proxies: environment variables, logging, threads and file descriptors.
 
+use std::convert::Infallible;
 use std::os::unix::ffi::OsStrExt;
-use std::pin::Pin;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::error::ProxyError;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Flags, Invocation};
 use etcd_platform::logging::{self, Level, Line, Options, message_id};
 use etcd_platform::systemd::{Notifier, ReloadFiles, feed_watchdog_while_running};
 
-/// A program: it only returns if it cannot start or go on.
-pub(super) type Start = fn(Flags) -> Pin<Box<dyn Future<Output = String> + Send>>;
-
-/// Runs a program with threads of its own.
-pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), Failure> {
+/// Runs a proxy with threads of its own. `start` only returns if the proxy cannot start or go on.
+pub(super) async fn run<F>(mut invocation: Invocation, start: fn(Flags) -> F) -> Result<(), Failure>
+where
+    F: Future<Output = Result<Infallible, ProxyError>> + Send + 'static,
+{
     let parent = invocation.path.0[invocation.path.0.len() - 2].name;
     let foreign_members = read_environment(&mut invocation.flags, parent)?;
     let level = match invocation.flags.find("debug") {
@@ -42,9 +43,12 @@ pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), 
     // A drop-in can make etcd.service run a proxy, with the member's watchdog and reload command.
     runtime.spawn(feed_watchdog_while_running());
     runtime.spawn(refuse_reloads());
-    let ended = runtime.spawn(start(invocation.flags)).await;
+    let ended = runtime.spawn(Box::pin(start(invocation.flags))).await;
     runtime.shutdown_background();
-    let reason = ended.unwrap_or_else(|panic| panic.to_string());
+    let reason = match ended {
+        Ok(Err(error)) => error.to_string(),
+        Err(panic) => panic.to_string(),
+    };
     Notifier::default().failed(0, &reason);
     let line = Line::error("the proxy has failed").with("error", reason.as_str());
     logging::emit_to_journal(line.exit_reason(message_id::FAILED));

@@ -26,7 +26,6 @@ mod upstream;
 mod watch;
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +37,7 @@ use http_body_util::Either;
 use super::abandoned::unless_abandoned;
 use super::endpoints::discover;
 use super::process::descriptors_max;
+use crate::error::ProxyError;
 use etcd_base::pb::etcdserverpb::MemberListRequest;
 use etcd_cli::Flags;
 use etcd_client::log::Logger;
@@ -67,21 +67,12 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// One in this many file descriptors is kept for the connections of the [`Pool`].
 const UPSTREAM_SHARE: usize = 8;
 
-/// Runs the proxy. Returns why it cannot.
-pub(super) fn start(flags: Flags) -> Pin<Box<dyn Future<Output = String> + Send>> {
-    Box::pin(async move {
-        match run(&flags).await {
-            Err(reason) => reason,
-            Ok(never) => match never {},
-        }
-    })
-}
-
-async fn run(flags: &Flags) -> Result<Infallible, String> {
+/// Runs the proxy.
+pub(super) async fn start(flags: Flags) -> Result<Infallible, ProxyError> {
+    let flags = &flags;
     settings::check(flags)?;
     let listen = settings::listen(flags)?;
-    let bound =
-        bind(&resolved(&listen.address).await?, false).map_err(|error| error.to_string())?;
+    let bound = bind(&resolved(&listen.address).await?, false)?;
     tracing::info!(
         address = listen.text,
         "listening for gRPC proxy client requests"
@@ -142,22 +133,25 @@ async fn run(flags: &Flags) -> Result<Infallible, String> {
 }
 
 /// Listeners take IP addresses only.
-async fn resolved(address: &Address) -> Result<Address, String> {
+async fn resolved(address: &Address) -> Result<Address, ProxyError> {
     let Address::Tcp(host, port) = address else {
         return Ok(address.clone());
     };
     if host.is_empty() {
         return Ok(Address::Tcp("0.0.0.0".to_owned(), *port));
     }
-    let found = Resolver::of_system()?.addresses(host).await;
-    let found = found.map_err(|reason| format!("listen tcp: {reason}"))?;
+    let found = Resolver::of_system()
+        .map_err(ProxyError::resolver)?
+        .addresses(host)
+        .await;
+    let found = found.map_err(ProxyError::listen_address)?;
     let host = found
         .first()
         .map_or_else(|| host.clone(), ToString::to_string);
     Ok(Address::Tcp(host, *port))
 }
 
-async fn endpoints(flags: &Flags) -> Result<Vec<String>, String> {
+async fn endpoints(flags: &Flags) -> Result<Vec<String>, ProxyError> {
     let found = discover(flags, &flags.text("cacert")).await?;
     if !found.is_empty() {
         return Ok(found.into_iter().map(|(url, _)| url).collect());
@@ -166,7 +160,7 @@ async fn endpoints(flags: &Flags) -> Result<Vec<String>, String> {
     Ok(given.map(|endpoint| endpoint.trim().to_owned()).collect())
 }
 
-async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, String> {
+async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, ProxyError> {
     let tls = settings::cluster_tls(flags)?;
     if tls.insecure_skip_verify {
         tracing::warn!(
@@ -185,11 +179,11 @@ async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, String
         request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
         response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
         proxies: None,
-        tls: tls.load().map_err(|error| error.to_string())?,
+        tls: tls.load()?,
         credentials: Credentials::None,
         logger: Logger::silent(),
     });
-    client.await.map_err(|error| error.to_string())
+    Ok(client.await?)
 }
 
 /// Switches to the endpoints that the members of the cluster advertise.
@@ -217,9 +211,9 @@ async fn follow_members(upstream: Arc<Upstream>, interval: Duration) {
     }
 }
 
-fn pages(flags: &Flags, client: Client, endpoints: &[String]) -> Result<Pages, String> {
+fn pages(flags: &Flags, client: Client, endpoints: &[String]) -> Result<Pages, ProxyError> {
     let tls = settings::cluster_tls(flags)?;
-    let tls = tls.load().map_err(|error| error.to_string())?;
+    let tls = tls.load()?;
     let members = endpoints.iter().filter_map(|endpoint| {
         let endpoint = Endpoint::parse(endpoint);
         let is_tls = endpoint.tls(tls.clone()).is_ok_and(|tls| tls.is_some());
@@ -243,7 +237,7 @@ async fn serve(
     listen: Listen,
     services: Services,
     pages: Arc<Pages>,
-) -> Result<(), String> {
+) -> Result<(), ProxyError> {
     let places = descriptors_max().div_ceil(UPSTREAM_SHARE) * (UPSTREAM_SHARE - 1);
     let serving = Serving::new(ConnectionLimits {
         clients: places,
@@ -254,8 +248,8 @@ async fn serve(
         tokio::spawn(tls.clone().follow());
     }
     if let Some(url) = &listen.metrics {
-        let address = resolved(&url.address()?).await?;
-        let bound = bind(&address, false).map_err(|error| error.to_string())?;
+        let address = resolved(&url.address().map_err(ProxyError::listen_address)?).await?;
+        let bound = bind(&address, false)?;
         tracing::info!(address = %url, "gRPC proxy listening for metrics");
         if url.is_tls() && listen.tls.is_none() {
             tracing::warn!(address = %url, "serving metrics without TLS; set --cert-file and --key-file, or --auto-tls");

@@ -96,8 +96,17 @@ impl Pages {
     }
 }
 
+/// Why a health check has failed, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    #[error("GET ERROR:{0}")]
+    Read(etcd_client::Error),
+    #[error("WATCH TIMEOUT")]
+    WatchTimeout,
+}
+
 /// What clients of the proxy need. That they can reach it is shown by the request for this page.
-async fn read_and_watch(client: &Client) -> Result<(), String> {
+async fn read_and_watch(client: &Client) -> Result<(), Unhealthy> {
     read(client).await?;
     let watching = async {
         let stream = client.watch_stream(false);
@@ -116,15 +125,15 @@ async fn read_and_watch(client: &Client) -> Result<(), String> {
         }
     };
     let watched = tokio::time::timeout(WATCH_TIMEOUT, watching).await;
-    watched.map_err(|_| "WATCH TIMEOUT".to_owned())
+    watched.map_err(|_| Unhealthy::WatchTimeout)
 }
 
 /// A linearizable read. Without a user it may be rejected, which also shows that the cluster works.
-async fn read(client: &Client) -> Result<(), String> {
+async fn read(client: &Client) -> Result<(), Unhealthy> {
     let deadline = Some(Instant::now() + READ_TIMEOUT);
     match client.get(HEALTH_KEY, deadline).await {
         Err(error) if !error.is(text::PERMISSION_DENIED) && !error.is(text::USER_EMPTY) => {
-            Err(format!("GET ERROR:{error}"))
+            Err(Unhealthy::Read(error))
         }
         _ => Ok(()),
     }
@@ -133,13 +142,17 @@ async fn read(client: &Client) -> Result<(), String> {
 /// The response in the format of a member's `/health`.
 async fn health<B>(
     request: &Request<B>,
-    check: impl Future<Output = Result<(), String>>,
+    check: impl Future<Output = Result<(), Unhealthy>>,
 ) -> HttpResponse {
     if request.method() != Method::GET {
         return method_not_allowed(Some("GET"));
     }
     let checked = check.await;
-    let reason = checked.as_ref().err().map_or("", String::as_str);
+    let reason = checked
+        .as_ref()
+        .err()
+        .map(Unhealthy::to_string)
+        .unwrap_or_default();
     let output = json!({ "health": checked.is_ok().to_string(), "reason": reason }).to_string();
     if checked.is_ok() {
         metrics::global().health_success.inc();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::namespace::Namespace;
-use etcd_base::go::quote;
+use crate::error::ProxyError;
 use etcd_cli::Flags;
 use etcd_client::TlsOptions;
 use etcd_http::listener::{Access, Http2Settings};
@@ -28,51 +28,52 @@ pub(super) struct Listen {
 }
 
 /// Checks that need neither files nor a network.
-pub(super) fn check(flags: &Flags) -> Result<(), String> {
-    let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
+pub(super) fn check(flags: &Flags) -> Result<(), ProxyError> {
+    let prefix = flags.text("resolver-prefix");
+    let ttl = flags.int("resolver-ttl");
     if !prefix.is_empty() && ttl < 1 {
-        return Err(format!("invalid resolver-ttl {ttl}"));
+        return Err(ProxyError::ResolverTtl(ttl));
     }
     if prefix.is_empty() && ttl > 0 {
-        return Err(format!("invalid resolver-prefix {}", quote(&prefix)));
+        return Err(ProxyError::EmptyFlag {
+            flag: "resolver-prefix",
+        });
     }
     let advertised = flags.text("advertise-client-url");
     if !prefix.is_empty() && advertised.is_empty() {
-        return Err(format!(
-            "invalid advertise-client-url {}",
-            quote(&advertised)
-        ));
+        return Err(ProxyError::EmptyFlag {
+            flag: "advertise-client-url",
+        });
     }
     if flags.bool("auto-tls") && flags.uint("self-signed-cert-validity") == 0 {
-        return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
+        return Err(ProxyError::NoValidity);
     }
     protocol(flags).map(drop)
 }
 
-fn protocol(flags: &Flags) -> Result<Protocol, String> {
-    let (min, max) = (flags.text("tls-min-version"), flags.text("tls-max-version"));
-    let version = |flag: &str, text: &str| match text {
+fn protocol(flags: &Flags) -> Result<Protocol, ProxyError> {
+    let min = flags.text("tls-min-version");
+    let max = flags.text("tls-max-version");
+    let version = |flag, text: &str| match text {
         "" => Ok(None),
         "TLS1.2" => Ok(Some(Version::Tls12)),
         "TLS1.3" => Ok(Some(Version::Tls13)),
-        text => Err(format!(
-            "{flag} is invalid: unexpected TLS version {} (must be one of: TLS1.2, TLS1.3)",
-            quote(text)
-        )),
+        text => Err(ProxyError::TlsVersion {
+            flag,
+            version: text.to_owned(),
+        }),
     };
     let version_min = version("tls-min-version", &min)?.unwrap_or_default();
     let version_max = version("tls-max-version", &max)?;
     if version_max.is_some_and(|version_max| version_min > version_max) {
-        return Err(format!(
-            "min version ({min}) is greater than max version ({max})"
-        ));
+        return Err(ProxyError::TlsVersionOrder { min, max });
     }
     let cipher_suites = flags.list("listen-cipher-suites");
     if version_min == Version::Tls13 && !cipher_suites.is_empty() {
-        return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
+        return Err(ProxyError::CipherSuitesWithTls13);
     }
     for suite in &cipher_suites {
-        tls::check_cipher_suite(suite).map_err(|error| error.to_string())?;
+        tls::check_cipher_suite(suite)?;
     }
     Ok(Protocol {
         cipher_suites,
@@ -81,12 +82,15 @@ fn protocol(flags: &Flags) -> Result<Protocol, String> {
     })
 }
 
-pub(super) fn listen(flags: &Flags) -> Result<Listen, String> {
+pub(super) fn listen(flags: &Flags) -> Result<Listen, ProxyError> {
     let text = flags.text("listen-addr");
-    let address = Address::parse(&text).map_err(|reason| format!("listen tcp: {reason}"))?;
+    let address = Address::parse(&text).map_err(ProxyError::listen_address)?;
     let metrics = match flags.text("metrics-addr").as_str() {
         "" => None,
-        url => Some(Url::parse(url).map_err(|reason| format!("cannot parse {url:?}: {reason}"))?),
+        url => Some(Url::parse(url).map_err(|error| ProxyError::MetricsUrl {
+            url: url.to_owned(),
+            source: error.into(),
+        })?),
     };
     let interval = flags.duration("grpc-keepalive-interval");
     let (whitelist, advertised) = (
@@ -124,7 +128,7 @@ pub(super) fn keepalive_timeout(flags: &Flags, name: &str) -> Duration {
     }
 }
 
-fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server>>, String> {
+fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server>>, ProxyError> {
     let file =
         |name| Some(PathBuf::from(flags.text(name))).filter(|path| !path.as_os_str().is_empty());
     let (cert, key, ca) = (file("cert-file"), file("key-file"), file("trusted-ca-file"));
@@ -134,8 +138,7 @@ fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server
             let directory = PathBuf::from(flags.text("data-dir")).join("fixtures/proxy");
             let years = u32::try_from(flags.uint("self-signed-cert-validity"));
             let hosts = [address.server_name().to_owned()];
-            let made = tls::self_signed(&directory, &hosts, years.unwrap_or(u32::MAX), true);
-            let made = made.map_err(|error| error.to_string())?;
+            let made = tls::self_signed(&directory, &hosts, years.unwrap_or(u32::MAX), true)?;
             (made.cert_file, made.key_file)
         }
         (cert, key) => (cert.unwrap_or_default(), key.unwrap_or_default()),
@@ -146,7 +149,7 @@ fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server
             cert: cert_file,
             key: key_file,
         };
-        return Err(error.to_string());
+        return Err(error.into());
     }
     let server = tls::Server::load(tls::ServerOptions {
         usage: "client",
@@ -158,20 +161,25 @@ fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server
         protocol: protocol(flags)?,
         ..Default::default()
     });
-    server.map(Some).map_err(|error| error.to_string())
+    Ok(Some(server?))
 }
 
 /// TLS towards the cluster. A certificate with a name would make all clients the user of that name.
-pub(super) fn cluster_tls(flags: &Flags) -> Result<TlsOptions, String> {
+pub(super) fn cluster_tls(flags: &Flags) -> Result<TlsOptions, ProxyError> {
     let cert = flags.text("cert");
     if !cert.is_empty() {
-        let file = std::fs::read(&cert)
-            .map_err(|error| format!("open {cert}: {}", etcd_base::go::os_error_text(&error)))?;
+        let file = std::fs::read(&cert).map_err(|source| ProxyError::OpenCertificate {
+            path: PathBuf::from(&cert),
+            source,
+        })?;
         // What is wrong with a file is found when it is used.
         let found = tls::certificate(&file).ok();
         let name = found.and_then(|found| tls::common_name(&found.item));
         if let Some(name) = name.filter(|name| !name.is_empty()) {
-            return Err(format!("cert has non empty Common Name ({name}): {cert}"));
+            return Err(ProxyError::NamedCertificate {
+                name,
+                path: cert.into(),
+            });
         }
     }
     Ok(TlsOptions {

@@ -12,8 +12,8 @@ mod endpoints;
 mod pipe;
 mod relay;
 
+use std::convert::Infallible;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use super::abandoned::HALF_CLOSE_WAIT;
 use super::endpoints::discover;
 use super::process::descriptors_max;
+use crate::error::ProxyError;
 use endpoints::Endpoints;
 use etcd_cli::Flags;
 use etcd_http::listener::{Bound, bind};
@@ -60,50 +61,44 @@ pub(super) fn use_batch_scheduling() {
     }
 }
 
-/// Runs the gateway. Returns why it cannot.
-pub(super) fn start(flags: Flags) -> Pin<Box<dyn Future<Output = String> + Send>> {
-    Box::pin(async move {
-        match run(&flags).await {
-            Err(reason) => reason,
-            Ok(never) => match never {},
-        }
-    })
-}
-
-async fn run(flags: &Flags) -> Result<std::convert::Infallible, String> {
+/// Runs the gateway.
+pub(super) async fn start(flags: Flags) -> Result<Infallible, ProxyError> {
     let arguments: Vec<_> = std::env::args().collect();
     tracing::info!(args = %List(&arguments), "Running: ");
     let listen_addr = flags.text("listen-addr");
-    let records = records(flags).await?;
+    let records = records(&flags).await?;
     let listen = Address::parse(&listen_addr);
     let Ok(Address::Tcp(host, port)) = listen else {
-        return Err(format!("failed to validate listen address: {listen_addr}"));
+        return Err(ProxyError::GatewayAddress(listen_addr));
     };
-    let resolver = Resolver::of_system()?;
+    let resolver = Resolver::of_system().map_err(ProxyError::resolver)?;
     let own = resolver.addresses(&host).await;
-    let own = own.map_err(|_| format!("failed to resolve listen host: {host}"))?;
+    let own = own.map_err(|_| ProxyError::UnknownListenHost(host.clone()))?;
     for record in &records {
         let target = &record.host;
         let found = resolver.addresses(target).await;
-        let found = found.map_err(|_| format!("failed to resolve endpoint host: {target}"))?;
+        let found = found.map_err(|_| ProxyError::UnknownEndpointHost(target.clone()))?;
         if let Some(itself) = found.iter().find(|address| own.contains(address))
             && record.port == port
         {
-            return Err(format!(
-                "SRV or endpoint ({target}:{port}->{itself}:{port}) should not resolve to the gateway listen addr ({listen_addr})"
-            ));
+            return Err(ProxyError::EndpointIsGateway {
+                host: target.clone(),
+                port,
+                ip: *itself,
+                listen_addr,
+            });
         }
     }
     if records.is_empty() {
-        return Err("no endpoints found".to_owned());
+        return Err(ProxyError::NoEndpoints);
     }
     let host = own.first().map_or(host, ToString::to_string);
-    let bound = bind(&Address::Tcp(host, port), false).map_err(|error| error.to_string())?;
+    let bound = bind(&Address::Tcp(host, port), false)?;
     let retry_delay = match flags.duration("retry-delay") {
         Duration::ZERO => RETRY_DELAY_DEFAULT,
         delay => delay,
     };
-    let relay = Relay::start().map_err(|error| format!("failed to start the relay: {error}"))?;
+    let relay = Relay::start().map_err(ProxyError::Relay)?;
     let endpoints = Arc::new(Endpoints::new(records));
     tokio::spawn(retry(endpoints.clone(), retry_delay));
     Notifier::default().ready();
@@ -112,7 +107,7 @@ async fn run(flags: &Flags) -> Result<std::convert::Infallible, String> {
 }
 
 /// What DNS lists or, if that is nothing, `--endpoints`.
-async fn records(flags: &Flags) -> Result<Vec<ServiceRecord>, String> {
+async fn records(flags: &Flags) -> Result<Vec<ServiceRecord>, ProxyError> {
     let found = discover(flags, &flags.text("trusted-ca-file")).await?;
     if !found.is_empty() {
         return Ok(found.into_iter().map(|(_, record)| record).collect());
@@ -130,7 +125,7 @@ async fn records(flags: &Flags) -> Result<Vec<ServiceRecord>, String> {
                 port,
                 ..ServiceRecord::default()
             }),
-            _ => Err(format!("error parsing endpoint {place:?}")),
+            _ => Err(ProxyError::Endpoint(place.to_owned())),
         }
     };
     endpoints.map(record).collect()
@@ -141,14 +136,13 @@ async fn serve(
     relay: Relay,
     endpoints: Arc<Endpoints>,
     retry_delay: Duration,
-) -> Result<std::convert::Infallible, String> {
+) -> Result<Infallible, ProxyError> {
     let relay = Arc::new(relay);
     let clients_max = pipe::reserve(descriptors_max()) / SOCKETS_PER_CLIENT;
     let places = Arc::new(Semaphore::new(clients_max.max(1)));
     loop {
         // Further clients wait in the queue of the socket.
-        let place = places.clone().acquire_owned().await;
-        let place = place.map_err(|closed| closed.to_string())?;
+        let place = places.clone().acquire_owned().await?;
         let client = match bound.accept().await {
             Ok(Stream::Tcp(client)) => client,
             Ok(_) => continue,
