@@ -4,14 +4,68 @@
 //! A record is about this member if its host has the address of a URL that the member advertises.
 //! All others get numbers for names, until they publish their own.
 
+use std::error::Error;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use etcd_base::types::BoxError;
 use etcd_config::{Config, InitialCluster};
 use etcd_platform::logging::{Line, emit};
 use etcd_platform::net::{Address, Resolver, Url};
+
+/// Why DNS does not name the members. The texts are etcd's.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum DnsError {
+    /// There is no resolver, or a name has no records.
+    #[error(transparent)]
+    Lookup(SharedError),
+    #[error("error querying DNS SRV records for _{service} {cause}")]
+    Service { service: String, cause: Box<Self> },
+    #[error(
+        "bootstrap at {found} from DNS for {service} has scheme mismatch with expected peer {advertised}"
+    )]
+    SchemeMismatch {
+        found: String,
+        service: String,
+        advertised: Url,
+    },
+    /// Neither service lists a member.
+    #[error("{}", lines(.0))]
+    NoMembers(Vec<Self>),
+    #[error("cannot find local etcd member {name:?} in SRV records")]
+    NotListed { name: String },
+    #[error("the numbers of this member's records ({listed}) and peer URLs ({advertised}) differ")]
+    UnequalUrls { listed: usize, advertised: usize },
+    /// The URLs make no valid `--initial-cluster`.
+    #[error(transparent)]
+    Invalid(SharedError),
+}
+
+type SharedError = Arc<dyn Error + Send + Sync>;
+
+impl DnsError {
+    fn lookup(error: impl Into<BoxError>) -> Self {
+        Self::Lookup(error.into().into())
+    }
+
+    fn invalid(error: impl Into<BoxError>) -> Self {
+        Self::Invalid(error.into().into())
+    }
+
+    fn of_service(self, service: &str) -> Self {
+        Self::Service {
+            service: service.to_owned(),
+            cause: Box::new(self),
+        }
+    }
+}
+
+fn lines(errors: &[DnsError]) -> String {
+    Vec::from_iter(errors.iter().map(DnsError::to_string)).join("\n")
+}
 
 /// The SRV query, and the member that makes it.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +96,7 @@ struct Listed {
     /// The service name, such as `etcd-server-ssl`.
     service: String,
     scheme: &'static str,
-    records: Result<Vec<Record>, String>,
+    records: Result<Vec<Record>, DnsError>,
 }
 
 struct Record {
@@ -56,14 +110,15 @@ enum RecordOwner {
     Own(SocketAddr, Url),
     Other(Vec<SocketAddr>),
     /// No member: the record's host has no address.
-    Unresolved(String),
+    Unresolved(DnsError),
 }
 
 /// The members listed, this one among them.
-pub async fn members_in_dns(
-    resolver: &Resolver,
-    query: Query<'_>,
-) -> Result<InitialCluster, String> {
+pub async fn members_in_dns(query: Query<'_>) -> Result<InitialCluster, DnsError> {
+    members(&Resolver::of_system().map_err(DnsError::lookup)?, query).await
+}
+
+async fn members(resolver: &Resolver, query: Query<'_>) -> Result<InitialCluster, DnsError> {
     let lists = look_up(resolver, query).await;
     for list in &lists {
         let members = list.members(query.name);
@@ -76,12 +131,12 @@ pub async fn members_in_dns(
             .list("found-cluster", members.as_deref().unwrap_or_default());
         emit(match members {
             Ok(_) => line,
-            Err(error) => line.with("error", error),
+            Err(error) => line.display("error", error),
         });
     }
     let (members, errors) = combined(&lists, query.name);
     if !errors.is_empty() {
-        emit(Line::warn("failed to resolve during SRV discovery").with("error", errors.as_str()));
+        emit(Line::warn("failed to resolve during SRV discovery").with("error", lines(&errors)));
     }
     for member in &members {
         let line = Line::info("got bootstrap from DNS for etcd-server");
@@ -91,28 +146,33 @@ pub async fn members_in_dns(
 }
 
 /// The members of both lists, and what was wrong with either.
-fn combined(lists: &[Listed], name: &str) -> (Vec<String>, String) {
-    let (mut members, mut errors) = (Vec::new(), Vec::new());
+fn combined(lists: &[Listed], name: &str) -> (Vec<String>, Vec<DnsError>) {
+    let mut members = Vec::new();
+    let mut errors = Vec::new();
     for list in lists {
         match list.members(name) {
             Ok(found) => members.extend(found),
             Err(error) => errors.push(error),
         }
     }
-    (members, errors.join("\n"))
+    (members, errors)
 }
 
 /// The members, if there are any, and this one is among them.
-fn with_own(members: &[String], errors: String, name: &str) -> Result<InitialCluster, String> {
+fn with_own(
+    members: &[String],
+    errors: Vec<DnsError>,
+    name: &str,
+) -> Result<InitialCluster, DnsError> {
     if members.is_empty() && !errors.is_empty() {
-        return Err(errors);
+        return Err(DnsError::NoMembers(errors));
     }
-    let cluster = InitialCluster::parse(&members.join(","))?;
+    let cluster = InitialCluster::parse(&members.join(",")).map_err(DnsError::invalid)?;
     match cluster.urls_of(name) {
         Ok(_) => Ok(cluster),
-        Err(_) => Err(format!(
-            "cannot find local etcd member {name:?} in SRV records"
-        )),
+        Err(_) => Err(DnsError::NotListed {
+            name: name.to_owned(),
+        }),
     }
 }
 
@@ -146,10 +206,10 @@ async fn look_up(resolver: &Resolver, query: Query<'_>) -> [Listed; 2] {
 async fn own_addresses(
     resolver: &Resolver,
     advertised: &[Url],
-) -> Result<Vec<(SocketAddr, Url)>, String> {
+) -> Result<Vec<(SocketAddr, Url)>, DnsError> {
     let mut own = Vec::new();
     for url in advertised {
-        if let Address::Tcp(host, port) = url.address()? {
+        if let Address::Tcp(host, port) = url.address().map_err(DnsError::invalid)? {
             let places = places(resolver, &host, port).await?;
             own.extend(places.into_iter().map(|place| (place, url.clone())));
         }
@@ -158,8 +218,12 @@ async fn own_addresses(
 }
 
 /// Resolves a host and port: a host can have addresses of both families.
-async fn places(resolver: &Resolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    let addresses = resolver.addresses(host).await?.into_iter();
+async fn places(resolver: &Resolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, DnsError> {
+    let addresses = resolver
+        .addresses(host)
+        .await
+        .map_err(DnsError::lookup)?
+        .into_iter();
     Ok(addresses
         .map(|address| SocketAddr::new(address, port))
         .collect())
@@ -171,12 +235,11 @@ async fn records(
     scheme: &str,
     domain: &str,
     own: &[(SocketAddr, Url)],
-) -> Result<Vec<Record>, String> {
+) -> Result<Vec<Record>, DnsError> {
     let listed = resolver
         .services(&format!("_{service}._tcp.{domain}"))
         .await;
-    let listed = listed
-        .map_err(|reason| format!("error querying DNS SRV records for _{service} {reason}"))?;
+    let listed = listed.map_err(|error| DnsError::lookup(error).of_service(service))?;
     let mut records = Vec::new();
     let found = join_all(
         listed
@@ -210,11 +273,11 @@ impl Listed {
     }
 
     /// `name=url` of each member. Invalid records are an error only if there are no others.
-    fn members(&self, name: &str) -> Result<Vec<String>, String> {
+    fn members(&self, name: &str) -> Result<Vec<String>, DnsError> {
         let mut members = Vec::new();
         let mut last_error = None;
         let mut others = 0;
-        for record in self.records.as_ref()? {
+        for record in self.records.as_ref().map_err(DnsError::clone)? {
             match self.mistake(record) {
                 Some(error) => last_error = Some(error),
                 None if matches!(record.whose, RecordOwner::Own(..)) => {
@@ -227,36 +290,36 @@ impl Listed {
             }
         }
         match last_error.filter(|_| members.is_empty()) {
-            Some(error) => Err(format!(
-                "error querying DNS SRV records for _{} {error}",
-                self.service
-            )),
+            Some(error) => Err(error.of_service(&self.service)),
             None => Ok(members),
         }
     }
 
     /// Why a record does not count.
-    fn mistake(&self, record: &Record) -> Option<String> {
+    fn mistake(&self, record: &Record) -> Option<DnsError> {
         match &record.whose {
             RecordOwner::Unresolved(reason) => Some(reason.clone()),
-            RecordOwner::Own(_, url) if url.scheme().to_string() != self.scheme => Some(format!(
-                "bootstrap at {} from DNS for {} has scheme mismatch with expected peer {url}",
-                record.url, self.service
-            )),
+            RecordOwner::Own(_, url) if url.scheme().to_string() != self.scheme => {
+                Some(DnsError::SchemeMismatch {
+                    found: record.url.clone(),
+                    service: self.service.clone(),
+                    advertised: url.clone(),
+                })
+            }
             _ => None,
         }
     }
 }
 
-/// For people: the records found, which one is this member, and why the others are not. The error
-/// says the same, and why the member would not start.
+/// Writes to `text` the records found, which one is this member, and why the others are not. Fails
+/// if the member would not start, which the text then explains.
 pub(super) async fn explain(
     resolver: &Resolver,
     query: Query<'_>,
     is_joining: bool,
-) -> Result<String, String> {
+    text: &mut String,
+) -> Result<(), DnsError> {
     let lists = look_up(resolver, query).await;
-    let mut text = String::new();
     for list in &lists {
         let _ = writeln!(text, "_{}._tcp.{}", list.service, query.domain);
         match &list.records {
@@ -272,18 +335,16 @@ pub(super) async fn explain(
     }
     let (members, errors) = combined(&lists, query.name);
     let checked = with_own(&members, errors, query.name).and_then(|cluster| {
-        let (listed, advertised) = (cluster.urls_of(query.name)?.len(), query.advertised.len());
+        let listed = cluster.urls_of(query.name).map_or(0, <[_]>::len);
+        let advertised = query.advertised.len();
         if listed != advertised && !is_joining {
-            return Err(format!(
-                "the numbers of this member's records ({listed}) and peer URLs ({advertised}) differ"
-            ));
+            return Err(DnsError::UnequalUrls { listed, advertised });
         }
-        cluster.check_duplicates()
+        cluster.check_duplicates().map_err(DnsError::invalid)
     });
-    match checked {
+    match &checked {
         Ok(()) => {
             let _ = writeln!(text, "initial cluster: {}", members.join(","));
-            Ok(text)
         }
         Err(reason) => {
             let advertised = etcd_platform::net::url::join(query.advertised);
@@ -292,9 +353,9 @@ pub(super) async fn explain(
                 "error: {reason}\n  fix: this member advertises {advertised}; have a record whose host \
                  has the same address, port and scheme, or change --initial-advertise-peer-urls"
             );
-            Err(text)
         }
     }
+    checked
 }
 
 impl Listed {
@@ -309,7 +370,7 @@ impl Listed {
                 let places = places.join(" or ");
                 format!("another member: no URL that this one advertises is at {places}")
             }
-            RecordOwner::Unresolved(reason) => reason.clone(),
+            RecordOwner::Unresolved(reason) => reason.to_string(),
         }
     }
 }
@@ -327,13 +388,13 @@ mod tests {
                         m1.ex.test. AAAA 2001:db8::1\n\
                         m2.ex.test. A 10.0.0.2";
 
-    struct SignalRequest {
+    struct Zone {
         resolver: Resolver,
         server: SocketAddr,
         advertised: Vec<Url>,
     }
 
-    impl SignalRequest {
+    impl Zone {
         async fn by(advertised: &str) -> Self {
             let (resolver, server) = Resolver::of_zone(ZONE).await;
             let advertised = etcd_platform::net::url::parse_list(advertised).unwrap();
@@ -354,24 +415,39 @@ mod tests {
         }
 
         async fn members(&self, domain: &str, suffix: &str) -> Result<String, String> {
-            let cluster = members_in_dns(&self.resolver, self.query(domain, suffix)).await;
-            cluster.map(|cluster| cluster.to_string())
+            let cluster = members(&self.resolver, self.query(domain, suffix)).await;
+            cluster
+                .map(|it| it.to_string())
+                .map_err(|it| it.to_string())
+        }
+
+        /// The report of a check, and whether the member would start.
+        async fn check(&self, is_joining: bool) -> (String, bool) {
+            let mut text = String::new();
+            let checked = explain(
+                &self.resolver,
+                self.query("ex.test", ""),
+                is_joining,
+                &mut text,
+            )
+            .await;
+            (text, checked.is_ok())
         }
     }
 
     #[tokio::test]
     async fn the_record_with_an_advertised_address_identifies_this_member() {
-        let asked = SignalRequest::by("http://10.0.0.1:2380").await;
+        let asked = Zone::by("http://10.0.0.1:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap(),
             "0=http://m2.ex.test:2380,n1=http://m1.ex.test:2380"
         );
-        let asked = SignalRequest::by("http://[2001:db8::1]:2380").await;
+        let asked = Zone::by("http://[2001:db8::1]:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap(),
             "0=http://m2.ex.test:2380,n1=http://m1.ex.test:2380"
         );
-        let asked = SignalRequest::by("https://m1.ex.test:2380").await;
+        let asked = Zone::by("https://m1.ex.test:2380").await;
         assert_eq!(
             asked.members("ex.test", "blue").await.unwrap(),
             "n1=https://m1.ex.test:2380"
@@ -381,12 +457,12 @@ mod tests {
     /// The texts are those of etcd 3.7.1 for the same records.
     #[tokio::test]
     async fn errors_match_upstream() {
-        let asked = SignalRequest::by("http://10.0.0.9:2380").await;
+        let asked = Zone::by("http://10.0.0.9:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap_err(),
             "cannot find local etcd member \"n1\" in SRV records"
         );
-        let asked = SignalRequest::by("http://10.0.0.1:2380").await;
+        let asked = Zone::by("http://10.0.0.1:2380").await;
         let server = asked.server;
         let missing = |service: &str, domain: &str| {
             format!(
@@ -413,9 +489,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_check_explains_every_record() {
-        let asked = SignalRequest::by("http://10.0.0.1:2380").await;
+        let asked = Zone::by("http://10.0.0.1:2380").await;
         let server = asked.server;
-        let report = explain(&asked.resolver, asked.query("ex.test", ""), false).await;
+        let report = asked.check(false).await;
         let expected = format!(
             "_etcd-server-ssl._tcp.ex.test
   error querying DNS SRV records for _etcd-server-ssl lookup _etcd-server-ssl._tcp.ex.test on {server}: no such host
@@ -426,10 +502,10 @@ _etcd-server._tcp.ex.test
 initial cluster: n1=http://m1.ex.test:2380,0=http://m2.ex.test:2380
 "
         );
-        assert_eq!(report, Ok(expected));
-        let asked = SignalRequest::by("http://10.0.0.9:2380").await;
-        let report = explain(&asked.resolver, asked.query("ex.test", ""), false).await;
-        let report = report.unwrap_err();
+        assert_eq!(report, (expected, true));
+        let asked = Zone::by("http://10.0.0.9:2380").await;
+        let (report, can_start) = asked.check(false).await;
+        assert!(!can_start);
         assert!(
             report.contains("\nerror: cannot find local etcd member \"n1\""),
             "{report}"
@@ -442,10 +518,9 @@ initial cluster: n1=http://m1.ex.test:2380,0=http://m2.ex.test:2380
 
     #[tokio::test]
     async fn a_check_requires_a_record_for_each_url_of_an_initial_member() {
-        let asked = SignalRequest::by("http://10.0.0.1:2380,http://10.0.0.9:2380").await;
-        let query = asked.query("ex.test", "");
-        let report = explain(&asked.resolver, query, false).await.unwrap_err();
+        let asked = Zone::by("http://10.0.0.1:2380,http://10.0.0.9:2380").await;
+        let (report, _) = asked.check(false).await;
         assert!(report.contains("records (1) and peer URLs (2)"), "{report}");
-        explain(&asked.resolver, query, true).await.unwrap();
+        assert!(asked.check(true).await.1);
     }
 }

@@ -35,27 +35,36 @@ pub fn check(config: &Config) -> Done {
             ..Done::default()
         };
     }
+    let mut stdout = String::new();
     let explained = async {
-        if let Some(url) = url {
-            return by_url::explain(url, config).await;
+        match url {
+            Some(url) => by_url::explain(url, config, &mut stdout).await.is_ok(),
+            None => match Resolver::of_system() {
+                Ok(resolver) => {
+                    let is_joining = config.cluster.join_existing;
+                    dns::explain(&resolver, query, is_joining, &mut stdout)
+                        .await
+                        .is_ok()
+                }
+                Err(error) => {
+                    stdout = format!("{error}\n");
+                    false
+                }
+            },
         }
-        let resolver = Resolver::of_system().map_err(|reason| format!("{reason}\n"))?;
-        dns::explain(&resolver, query, config.cluster.join_existing).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let explained = match runtime {
+    let can_start = match runtime {
         Ok(runtime) => runtime.block_on(explained),
-        Err(error) => Err(format!("cannot start the runtime: {error}\n")),
-    };
-    let (stdout, exit_code) = match explained {
-        Ok(text) => (text, 0),
-        Err(text) => (text, EXIT_FAILURE),
+        Err(error) => {
+            return Done::failed(EXIT_FAILURE, format!("cannot start the runtime: {error}"));
+        }
     };
     Done {
         stdout,
-        exit_code,
+        exit_code: if can_start { 0 } else { EXIT_FAILURE },
         ..Done::default()
     }
 }

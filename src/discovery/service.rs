@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use backon::Retryable;
 use tokio::time::{Instant, sleep};
 
-use super::backoff::backoff;
+use super::backoff::{FIRST_PAUSE, pauses};
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::types::MemberId;
@@ -19,14 +20,34 @@ use etcd_config::{DiscoveryService, InitialCluster};
 use etcd_platform::logging::{GoDuration, Line, emit};
 
 /// Why discovery failed.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
-    /// A failure of the service, or invalid data in it.
     #[error("failed to join discovery cluster ({0})")]
-    NotJoined(String),
+    NotJoined(RegistryError),
     /// Two members have a URL in common.
     #[error("discovery cluster {0} has duplicate url")]
-    DuplicateUrl(String),
+    DuplicateUrl(InitialCluster),
+}
+
+/// A failure of the service, or invalid data in it.
+#[derive(Debug, thiserror::Error)]
+pub enum RegistryError {
+    /// The settings allow no connection, or the login has failed.
+    #[error(transparent)]
+    Connect(#[from] Error),
+    /// A request has failed, and is repeated.
+    #[error(transparent)]
+    Unavailable(Error),
+    #[error("discovery: size key not found")]
+    SizeNotFound,
+    #[error("discovery: size key is bad")]
+    BadSize,
+    #[error("discovery: cluster is full")]
+    Full,
+    #[error("discovery: found duplicate name {0:?}: give each member a unique --name")]
+    DuplicateName(String),
+    #[error("discovery: invalid peer URL")]
+    InvalidPeerUrl,
 }
 
 /// Registers this member, whose `name=url,…` is `own`, and waits for the others.
@@ -59,14 +80,13 @@ pub async fn join(
             parse(&cluster)
         }
         Err(error) => {
-            let reason = error.to_string();
             let text = "discovery failed to join cluster";
             emit(
                 line(Line::error(text))
                     .with("cluster", "")
-                    .with("error", reason.as_str()),
+                    .display("error", &error),
             );
-            Err(DiscoveryError::NotJoined(reason))
+            Err(DiscoveryError::NotJoined(error))
         }
     }
 }
@@ -85,21 +105,14 @@ fn key_prefix(token: &str) -> String {
 }
 
 /// Members with the same name would count as one, with an ID that neither of them has.
-fn check_names(members: &[&str]) -> Result<(), Error> {
+fn check_names(members: &[&str]) -> Result<(), RegistryError> {
     let mut names = BTreeSet::new();
     for (name, _) in members.iter().filter_map(|member| member.split_once('=')) {
         if !names.insert(name) {
-            return Err(rejected(&format!(
-                "discovery: found duplicate name {name:?}: give each member a unique --name"
-            )));
+            return Err(RegistryError::DuplicateName(name.to_owned()));
         }
     }
     Ok(())
-}
-
-/// The reason for giving up.
-fn rejected(reason: &str) -> Error {
-    Error::Local(reason.to_owned())
 }
 
 fn client_config(service: &DiscoveryService) -> Result<ClientConfig, Error> {
@@ -134,10 +147,10 @@ fn client_config(service: &DiscoveryService) -> Result<ClientConfig, Error> {
 
 fn parse(cluster: &str) -> Result<InitialCluster, DiscoveryError> {
     let cluster = InitialCluster::parse(cluster)
-        .map_err(|_| DiscoveryError::NotJoined("discovery: invalid peer URL".to_owned()))?;
+        .map_err(|_| DiscoveryError::NotJoined(RegistryError::InvalidPeerUrl))?;
     match cluster.check_duplicates() {
         Ok(()) => Ok(cluster),
-        Err(_) => Err(DiscoveryError::DuplicateUrl(cluster.to_string())),
+        Err(_) => Err(DiscoveryError::DuplicateUrl(cluster)),
     }
 }
 
@@ -162,9 +175,9 @@ struct Registered {
 
 impl Registry<'_> {
     /// `name=url,…` of all members.
-    async fn join(&self, own: &str) -> Result<String, Error> {
+    async fn join(&self, own: &str) -> Result<String, RegistryError> {
         self.registered().await?;
-        self.register(own).await;
+        self.register(own).await?;
         loop {
             let mut registered = self.registered().await?;
             self.wait_for_others(&mut registered).await;
@@ -175,46 +188,40 @@ impl Registry<'_> {
                 return Ok(members.join(","));
             }
             // The watch broke.
-            self.pause(1, "cluster status check").await;
+            self.log_retry("cluster status check", FIRST_PAUSE);
+            sleep(FIRST_PAUSE).await;
         }
     }
 
     /// The registered members, unless the cluster is already full.
-    async fn registered(&self) -> Result<Registered, Error> {
-        let mut attempt = 0;
-        let registered = loop {
-            if let Some(registered) = self.read().await? {
-                break registered;
-            }
-            attempt += 1;
-            self.pause(attempt, "cluster status check").await;
-        };
+    async fn registered(&self) -> Result<Registered, RegistryError> {
+        let registered = self.retry("cluster status check", || self.read()).await?;
         let mut first = registered.members.iter().take(registered.size);
         let is_in = first.any(|(_, key, _)| *key == self.own_key);
         if is_in || registered.members.len() < registered.size {
             Ok(registered)
         } else {
-            Err(rejected("discovery: cluster is full"))
+            Err(RegistryError::Full)
         }
     }
 
-    /// Reads the size, then the members; none if the service does not respond.
-    async fn read(&self) -> Result<Option<Registered>, Error> {
+    /// Reads the size, then the members.
+    async fn read(&self) -> Result<Registered, RegistryError> {
         let key = format!("{}/_config/size", self.prefix);
         let response = match self.client.get(key.clone(), self.deadline()).await {
             Ok(response) => response,
             Err(error) => {
                 let text = "failed to get cluster size from discovery service";
                 self.warn(text, "clusterSizeKey", &key, &error);
-                return Ok(None);
+                return Err(RegistryError::Unavailable(error));
             }
         };
         let Some(pair) = response.kvs.into_iter().next() else {
-            return Err(rejected("discovery: size key not found"));
+            return Err(RegistryError::SizeNotFound);
         };
         let size = String::from_utf8_lossy(&pair.into_fields().value).parse();
         let Some(size) = size.ok().filter(|size: &usize| *size > 0) else {
-            return Err(rejected("discovery: size key is bad"));
+            return Err(RegistryError::BadSize);
         };
 
         let key = format!("{}/members", self.prefix);
@@ -233,36 +240,35 @@ impl Registry<'_> {
                 for pair in response.kvs {
                     self.add(&mut registered, pair);
                 }
-                Ok(Some(registered))
+                Ok(registered)
             }
             Err(error) => {
                 let text = "failed to get cluster members from discovery service";
                 self.warn(text, "membersKeyPrefix", &key, &error);
-                Ok(None)
+                Err(RegistryError::Unavailable(error))
             }
         }
     }
 
-    async fn register(&self, own: &str) {
-        for attempt in 1.. {
+    async fn register(&self, own: &str) -> Result<(), RegistryError> {
+        let put = || async {
             let request = pb::PutRequest {
                 key: self.own_key.clone().into(),
                 value: own.to_owned().into(),
                 ..Default::default()
             };
-            match self.client.put(request, self.deadline()).await {
-                Ok(_) => {
-                    let line = Line::info("register member itself successfully");
-                    let line = (self.line)(line).with("memberKey", self.own_key.as_str());
-                    return emit(line.with("memberInfo", own));
-                }
-                Err(error) => {
-                    let text = "failed to register members itself to the discovery service";
-                    self.warn(text, "memberKey", &self.own_key, &error);
-                }
-            }
-            self.pause(attempt, "register member itself").await;
-        }
+            let written = self.client.put(request, self.deadline()).await;
+            written.map_err(|error| {
+                let text = "failed to register members itself to the discovery service";
+                self.warn(text, "memberKey", &self.own_key, &error);
+                RegistryError::Unavailable(error)
+            })
+        };
+        self.retry("register member itself", put).await?;
+        let line = Line::info("register member itself successfully");
+        let line = (self.line)(line).with("memberKey", self.own_key.as_str());
+        emit(line.with("memberInfo", own));
+        Ok(())
     }
 
     /// Adds members as they register; returns early if the watch ends.
@@ -324,14 +330,28 @@ impl Registry<'_> {
         emit(line.display("error", error));
     }
 
-    async fn pause(&self, attempt: u32, step: &'static str) {
-        let pause = backoff(attempt);
+    /// Repeats a request until the service responds.
+    async fn retry<T, F>(
+        &self,
+        step: &'static str,
+        request: impl FnMut() -> F,
+    ) -> Result<T, RegistryError>
+    where
+        F: Future<Output = Result<T, RegistryError>>,
+    {
+        request
+            .retry(pauses())
+            .when(|error| matches!(error, RegistryError::Unavailable(_)))
+            .notify(|_, pause| self.log_retry(step, pause))
+            .await
+    }
+
+    fn log_retry(&self, step: &'static str, pause: Duration) {
         let line = (self.line)(Line::warn("retry connecting to discovery service"));
         emit(
             line.with("reason", step)
                 .display("backoff", GoDuration::from(pause)),
         );
-        sleep(pause).await;
     }
 }
 
@@ -384,10 +404,14 @@ mod tests {
         let first = joined[0].as_ref().unwrap();
         let all = [1, 2, 3].map(|id| format!("m{id}=http://h{id}:1,m{id}=http://h{id}:2"));
         assert_eq!(*first, all.join(","));
-        assert!(joined.iter().all(|other| other.as_ref() == Ok(first)));
+        assert!(
+            joined
+                .iter()
+                .all(|other| other.as_ref().ok() == Some(first))
+        );
 
         // A member that was interrupted finds its own key; others come too late.
-        assert_eq!(member(2).await.as_ref(), Ok(first));
+        assert_eq!(member(2).await.unwrap(), *first);
         let full = "failed to join discovery cluster (discovery: cluster is full)";
         assert_eq!(member(4).await.unwrap_err().to_string(), full);
         etcd.stop();
@@ -406,11 +430,12 @@ mod tests {
             etcd.write(&format!("{key}/_config/size"), size).await;
             etcd.write(&format!("{key}/members/2"), other).await;
             let rejected = join_as(&service(&endpoint, token), 1, "a=http://a:1").await;
-            assert_eq!(rejected, Err(DiscoveryError::NotJoined(error.to_owned())));
+            let text = format!("failed to join discovery cluster ({error})");
+            assert_eq!(rejected.unwrap_err().to_string(), text);
         }
         let rejected = join_as(&service(&endpoint, "nobody's"), 1, "a=http://a:1").await;
-        let missing = "discovery: size key not found".to_owned();
-        assert_eq!(rejected, Err(DiscoveryError::NotJoined(missing)));
+        let missing = "failed to join discovery cluster (discovery: size key not found)";
+        assert_eq!(rejected.unwrap_err().to_string(), missing);
 
         etcd.write("/_etcd/registry/two/_config/size", "2").await;
         etcd.write("/_etcd/registry/two/members/2", "b=http://a:1")

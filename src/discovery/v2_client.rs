@@ -27,6 +27,8 @@ pub(super) enum RequestError {
     Unavailable(String),
     /// The server does not speak the protocol, or rejects the request.
     Rejected(String),
+    /// The URL of `--discovery-proxy` is invalid.
+    BadProxy(String),
 }
 
 /// A key or a directory.
@@ -64,13 +66,14 @@ pub(super) struct V2Client<'a> {
 
 impl<'a> V2Client<'a> {
     /// As in etcd, `HTTP_PROXY` and `HTTPS_PROXY` do not apply.
-    pub(super) fn new(url: &'a DiscoveryUrl) -> Result<Self, String> {
+    pub(super) fn new(url: &'a DiscoveryUrl) -> Result<Self, RequestError> {
         let options = HttpOptions {
             dial_timeout: REQUEST_TIMEOUT,
             pause_max: 2 * WATCH_TIMEOUT,
             ..HttpOptions::default()
         };
-        let proxies = ForwardProxies::only(&url.proxy)?;
+        let proxies = ForwardProxies::only(&url.proxy)
+            .map_err(|error| RequestError::BadProxy(error.to_string()))?;
         let http = HttpClient::with_proxies(options, Duration::ZERO, proxies);
         Ok(Self { url, http })
     }
@@ -151,8 +154,8 @@ impl<'a> V2Client<'a> {
         for _ in 0..=REDIRECTS_MAX {
             let (scheme, host) = (location.scheme(), location.host_str().unwrap_or_default());
             let port = location.port_or_known_default().unwrap_or_default();
-            let server =
-                Url::parse(&format!("{scheme}://{host}:{port}")).map_err(RequestError::Rejected)?;
+            let server = Url::parse(&format!("{scheme}://{host}:{port}"))
+                .map_err(|error| rejected(&error))?;
             if server.is_unix() {
                 return Err(rejected(&"redirected to a Unix socket"));
             }

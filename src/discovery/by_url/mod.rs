@@ -10,9 +10,10 @@ mod tests;
 use std::fmt::Write;
 use std::time::Duration;
 
+use backon::Retryable;
 use tokio::time::sleep;
 
-use super::backoff::backoff;
+use super::backoff::pauses;
 use super::v2_client::{RequestError, V2Client};
 use etcd_base::types::MemberId;
 use etcd_config::{Config, DiscoveryUrl, InitialCluster};
@@ -80,8 +81,13 @@ impl From<RequestError> for UrlError {
         match error {
             RequestError::Unavailable(reason) => Self::Unavailable(reason),
             RequestError::Rejected(reason) => Self::BadEndpoint(reason),
+            RequestError::BadProxy(reason) => Self::BadProxy(reason),
         }
     }
+}
+
+fn invalid_peer_url(error: impl ToString) -> UrlError {
+    UrlError::InvalidPeerUrl(error.to_string())
 }
 
 /// A member's ID and its `name=url,…`.
@@ -177,13 +183,11 @@ impl Registry {
             .iter()
             .map(|member| member.peers.as_str())
             .collect();
-        let cluster = InitialCluster::parse(&peers.join(",")).map_err(UrlError::InvalidPeerUrl)?;
+        let cluster = InitialCluster::parse(&peers.join(",")).map_err(invalid_peer_url)?;
         if cluster.members().len() != self.size {
             return Err(UrlError::DuplicateName);
         }
-        cluster
-            .check_duplicates()
-            .map_err(UrlError::InvalidPeerUrl)?;
+        cluster.check_duplicates().map_err(invalid_peer_url)?;
         Ok(cluster)
     }
 }
@@ -194,7 +198,7 @@ pub async fn join(
     id: MemberId,
     own: &InitialCluster,
 ) -> Result<InitialCluster, UrlError> {
-    let client = V2Client::new(url).map_err(UrlError::BadProxy)?;
+    let client = V2Client::new(url)?;
     let own = Registration::new(id, own);
     let read = || retry(url, "cluster status check", || Registry::read(&client));
     read().await?.check_registration(&own)?;
@@ -235,36 +239,35 @@ async fn retry<T, F>(url: &DiscoveryUrl, step: &str, request: impl Fn() -> F) ->
 where
     F: Future<Output = Result<T, UrlError>>,
 {
-    let mut attempt = 0;
-    loop {
-        let error = match request().await {
-            Err(UrlError::Unavailable(error)) => error,
-            outcome => return outcome,
-        };
-        attempt += 1;
+    let log = |error: &UrlError, pause: Duration| {
         tracing::warn!(
             url = %url.server,
             reason = step,
-            error,
-            backoff = %GoDuration::from(backoff(attempt)),
+            %error,
+            backoff = %GoDuration::from(pause),
             "retry connecting to discovery service"
         );
-        sleep(backoff(attempt)).await;
-    }
+    };
+    let is_transient = |error: &UrlError| matches!(error, UrlError::Unavailable(_));
+    request.retry(pauses()).when(is_transient).notify(log).await
 }
 
-/// Lists the registered members, without registering. The text is an error if this member could not
-/// join.
-pub(super) async fn explain(url: &DiscoveryUrl, config: &Config) -> Result<String, String> {
+/// Lists the registered members in `text`, without registering. Fails if this member could not
+/// join, which the text then explains.
+pub(super) async fn explain(
+    url: &DiscoveryUrl,
+    config: &Config,
+    text: &mut String,
+) -> Result<(), UrlError> {
     let peer_urls = &config.cluster.advertise_peer_urls;
     let texts: Vec<_> = peer_urls.iter().map(ToString::to_string).collect();
     let own = InitialCluster::of(&config.member.name, peer_urls);
     let own = Registration::new(member_id(&texts, &url.text), &own);
-    let mut text = String::new();
     let admitted: Result<(), UrlError> = async {
-        let client = V2Client::new(url).map_err(UrlError::BadProxy)?;
+        let client = V2Client::new(url)?;
         let registry = Registry::read(&client).await?;
-        let (count, size) = (registry.members.len(), registry.size);
+        let count = registry.members.len();
+        let size = registry.size;
         let _ = writeln!(
             text,
             "{}: {count} of {size} members have registered",
@@ -282,14 +285,13 @@ pub(super) async fn explain(url: &DiscoveryUrl, config: &Config) -> Result<Strin
         registry.check_registration(&own)
     }
     .await;
-    match admitted {
-        Ok(()) => Ok(format!(
-            "{text}This member can join as {} {}\n",
-            own.id, own.peers
-        )),
-        Err(error) => Err(format!(
-            "{text}This member cannot bootstrap: {error}\n  fix: {}\n",
+    let _ = match &admitted {
+        Ok(()) => writeln!(text, "This member can join as {} {}", own.id, own.peers),
+        Err(error) => writeln!(
+            text,
+            "This member cannot bootstrap: {error}\n  fix: {}",
             error.fix()
-        )),
-    }
+        ),
+    };
+    admitted
 }
