@@ -24,16 +24,19 @@ use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroup
 use crate::diagnosis::peer_check::{PeerCheck, peer_urls};
 use crate::diagnosis::second_directory::SecondDirectory;
 use crate::diagnosis::{self, LeaderHistory, MemberState, addresses};
-use crate::server::{Stop, listeners};
-use crate::startup::{bootstrap, data_record, lone_member, memory, old_peers, settings};
+use crate::startup::{
+    DataDirError, Refusal, StartupError, bootstrap, certificates, data_dir, data_record,
+    descriptors, log, lone_member, memory, old_peers, old_settings, remedy, settings,
+};
 use credentials::Credentials;
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
+use etcd_base::threads::cannot_start;
 use etcd_config::diagnostics::{ProblemKind, pitfalls, protection, quota};
-use etcd_config::{self as config, Check, Config, Diagnostic, Done, EXIT_CONFIG, Problem, Unit};
+use etcd_config::{self as config, Check, Config, Diagnostic, Done, Problem, Unit};
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::{Forcing, has_begun};
-use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
+use etcd_platform::logging::{self, AuditOutput, Level, Line, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{self, Bucket};
 use etcd_storage::wal;
@@ -90,15 +93,13 @@ fn replacement_problems(
     found = move_check::access_problems(config, &unit.user);
     found.extend(protection::errors(config));
     found.extend(keys_elsewhere(check, config));
-    let log = open_log(config, logging::probe);
+    let log = check_log(config);
     let mut results = in_sandbox(unit, config);
     results.extend([
-        settings::check_persistence(unit, config),
-        log.map_err(|error| Stop::Failure(config::log_rejected(&config.settings, error).status)),
+        data_dir::check_persistence(unit, config),
+        log,
         check_audit(check, config),
-        TokenKind::from_option(&config.auth_token)
-            .map(drop)
-            .map_err(Stop::from),
+        check_token(config),
     ]);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -108,33 +109,14 @@ fn replacement_problems(
             if let Ok(options) = config::peer_http_options(config) {
                 found.extend(Box::pin(lone_member::refusal(config, &options)).await);
             }
-            port_check::errors(config, &running, unit.can_bind_privileged_ports())
+            let errors = port_check::errors(config, &running, unit.can_bind_privileged_ports());
+            errors.into_iter().map(StartupError::Listen).collect()
         }),
-        Err(error) => vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
+        Err(error) => vec![StartupError::System(cannot_start(error))],
     };
     let errors = results.into_iter().filter_map(Result::err).chain(ports);
-    found.extend(errors.map(|stop| stop.into_problem(config)));
+    found.extend(errors.map(|error| remedy::explain(config, &error)));
     found
-}
-
-/// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the
-/// default.
-pub(crate) fn open_log(
-    config: &Config,
-    open: fn(&logging::Options) -> Result<(), LogError>,
-) -> Result<(), LogError> {
-    open(&config.log).or_else(|error| {
-        let warning =
-            config::unusable_predecessor(&config.settings, "log-outputs", &error.to_string());
-        let warning = warning.ok_or(error)?;
-        open(&logging::Options {
-            outputs: vec![Output::Default],
-            rotation: None,
-            ..config.log.clone()
-        })?;
-        logging::emit(warning);
-        Ok(())
-    })
 }
 
 fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
@@ -166,23 +148,20 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
             .chain([problem])
             .collect();
     }
-    let ((after_start, state), host) = (after_start(check, &config), config.clone());
+    let (after_start, state) = after_start(check, &config);
+    let host = config.clone();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build();
-    let (mut found, of_peers) = match runtime {
+    let (errors, of_peers) = match runtime {
         Ok(runtime) => runtime.block_on(startup_errors(check, config, state, &running)),
-        Err(error) => (
-            vec![Stop::Failure(
-                etcd_base::threads::cannot_start(error).to_string(),
-            )],
-            Vec::new(),
-        ),
+        Err(error) => (vec![StartupError::System(cannot_start(error))], Vec::new()),
     };
+    let mut found = Vec::from_iter(errors.iter().map(|error| remedy::explain(&host, error)));
     found.dedup();
-    let found = found.into_iter().map(|stop| stop.into_problem(&host));
     found
+        .into_iter()
         .chain(after_start)
         .chain(of_peers)
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
@@ -204,7 +183,7 @@ fn keys_elsewhere(check: &Check, config: &Config) -> Option<Diagnostic> {
             || has_no_base
             || is_handed_over
     });
-    (!is_unknown).then(|| Some(data_record::refusal(config)?.0))?
+    (!is_unknown).then(|| Some(*data_record::refusal(config)?.problem))?
 }
 
 /// What would go wrong once the member has started, and what its data says.
@@ -254,22 +233,19 @@ async fn startup_errors(
     mut config: Config,
     mut state: Option<MemberState>,
     running: &RunningUnit,
-) -> (Vec<Stop>, Vec<Diagnostic>) {
+) -> (Vec<StartupError>, Vec<Diagnostic>) {
     let trace = CreatedPaths::of(&config);
-    let refused = |problem| Stop::Found(Box::new(problem), EXIT_CONFIG);
+    let refused = |problem| StartupError::from(Refusal::lasting(problem));
     let mut found = Vec::from_iter(protection::errors(&config).into_iter().map(refused));
-    let mut step = |result: Result<(), Stop>| found.extend(result.err());
-    if let Err(error) = open_log(&config, logging::probe) {
-        let rejected = config::log_rejected(&config.settings, error);
-        step(Err(Stop::Failure(rejected.status)));
-    }
+    let mut step = |result: Result<(), StartupError>| found.extend(result.err());
+    step(check_log(&config));
     // A unit has limits of its own.
     if check.unit.is_none() {
-        step(memory::lock_if_configured(&config).map_err(Stop::Configuration));
+        step(memory::lock_if_configured(&config).map_err(Into::into));
         step(
-            listeners::connection_limits()
+            descriptors::connection_limits()
                 .map(drop)
-                .map_err(Stop::Configuration),
+                .map_err(Into::into),
         );
     }
     let is_handed_over = check
@@ -278,16 +254,15 @@ async fn startup_errors(
         .is_some_and(|unit| is_made_by_systemd(&config.member.data_dir, unit));
     match &check.unit {
         Some(unit) => {
-            let data_dir = &config.member.data_dir;
-            step(settings::check_persistence(unit, &config));
+            step(data_dir::check_persistence(unit, &config));
             in_sandbox(unit, &config).into_iter().for_each(&mut step);
-            if unit.can_write(data_dir) && !is_handed_over {
-                step(settings::check_data_dir(&config));
+            if unit.can_write(&config.member.data_dir) && !is_handed_over {
+                step(data_dir::prepare(&config));
             }
         }
-        None => step(settings::check_data_dir(&config)),
+        None => step(data_dir::prepare(&config)),
     }
-    let has_begun = settings::has_begun(&config);
+    let has_begun = data_dir::has_begun(&config);
     let mut options = None;
     let node = settings::node(&config);
     let forcing = match &node {
@@ -295,18 +270,14 @@ async fn startup_errors(
         Err(_) => None,
     };
     let removes_others = forcing.is_some_and(|(it, _)| it == Forcing::RemovesOthers);
-    if let Some(refusal) = forcing.and_then(|(it, _)| it.refusal()) {
-        step(Err(Stop::Configuration(refusal)));
+    if let Some((forcing, _)) = forcing {
+        step(forcing.check().map_err(Into::into));
     }
     let forcing = forcing.and_then(|(it, node)| it.warning(node));
     step(node.map(|node| options = Some(node.http)));
     step(check_audit(check, &config));
-    step(crate::startup::old_settings::reject_migration(&config));
-    step(
-        TokenKind::from_option(&config.auth_token)
-            .map(drop)
-            .map_err(Stop::from),
-    );
+    step(old_settings::reject_migration(&config).map_err(Into::into));
+    step(check_token(config));
 
     let data_dir = config.member.data_dir.clone();
     let scratch = tempfile::tempdir().ok();
@@ -318,8 +289,8 @@ async fn startup_errors(
         config.member.data_dir = scratch.path().to_owned();
     }
     let mut listener = None;
-    step(listeners::peer_tls(&config).map(|tls| listener = tls));
-    step(listeners::client_tls(&config).map(drop));
+    step(certificates::for_peers(&config).map(|tls| listener = tls));
+    step(certificates::for_clients(&config).map(drop));
     config.member.data_dir = data_dir;
     let is_privileged = check
         .unit
@@ -327,8 +298,7 @@ async fn startup_errors(
         .is_some_and(Unit::can_bind_privileged_ports);
     port_check::errors(&config, running, is_privileged)
         .into_iter()
-        .map(Err)
-        .for_each(&mut step);
+        .for_each(|error| step(Err(error.into())));
 
     if let Some(state) = state.as_mut().filter(|_| removes_others) {
         state.unconnected.clear();
@@ -340,14 +310,14 @@ async fn startup_errors(
     let mut peers = stored_peers.unwrap_or_default();
     match has_begun {
         Ok(true) if is_handed_over => {}
-        Ok(true) => step(settings::check_access(&config)),
+        Ok(true) => step(data_dir::check_access(&config)),
         Ok(false) => step(
             cluster(&config, &mut options, &mut peers)
                 .await
                 .map(|new| state = new)
                 .and_then(|()| Ok(bootstrap::check_no_database(&config)?)),
         ),
-        Err(stop) => step(Err(stop)),
+        Err(error) => step(Err(error)),
     }
     trace.remove();
     let Some(options) = options else {
@@ -357,7 +327,7 @@ async fn startup_errors(
         Box::pin(old_peers::reject_migration(&config, &options))
             .await
             .err()
-            .map(Stop::Failure),
+            .map(StartupError::from),
     );
     found.extend(
         Box::pin(lone_member::refusal(&config, &options))
@@ -393,7 +363,7 @@ async fn cluster(
     config: &Config,
     options: &mut Option<HttpOptions>,
     peers: &mut Vec<Url>,
-) -> Result<Option<MemberState>, Stop> {
+) -> Result<Option<MemberState>, StartupError> {
     let http = HttpClient::new(
         options
             .insert(etcd_config::bootstrap_http_options(config)?)
@@ -477,7 +447,7 @@ fn become_user(unit: &Unit) -> Result<(), Diagnostic> {
 }
 
 /// What the unit's sandbox keeps from the member.
-fn in_sandbox(unit: &Unit, config: &Config) -> Vec<Result<(), Stop>> {
+fn in_sandbox(unit: &Unit, config: &Config) -> Vec<Result<(), StartupError>> {
     let member = &config.member;
     let written = [Some(&member.data_dir), member.dedicated_wal_dir.as_ref()];
     let mut written = written
@@ -486,7 +456,11 @@ fn in_sandbox(unit: &Unit, config: &Config) -> Vec<Result<(), Stop>> {
         .filter(|path| !unit.can_write(path));
     let read_only = written.next().map(|path| {
         let error = io::Error::from_raw_os_error(libc::EROFS);
-        settings::unusable(path, &error)
+        DataDirError::Unwritable {
+            path: path.clone(),
+            error,
+        }
+        .into()
     });
     let files = [&config.client_tls, &config.peer_tls]
         .into_iter()
@@ -503,15 +477,29 @@ fn in_sandbox(unit: &Unit, config: &Config) -> Vec<Result<(), Stop>> {
         .chain([&member.data_dir])
         .filter(|path| unit.hides(path));
     let hidden = hidden.next().map(|path| {
-        let path = path.display();
-        Stop::Configuration(format!(
-            "{path} is hidden from the unit by ProtectHome=: move it to /etc/etcd or /var/lib/etcd"
-        ))
+        let text = format!(
+            "{} is hidden from the unit by ProtectHome=: move it to /etc/etcd or /var/lib/etcd",
+            path.display()
+        );
+        let option = (*path == member.data_dir).then_some("data-dir");
+        Refusal::lasting(Diagnostic::error(text).about(&config.settings, option.as_slice())).into()
     });
     read_only.into_iter().chain(hidden).map(Err).collect()
 }
 
-fn check_audit(check: &Check, config: &Config) -> Result<(), Stop> {
+fn check_log(config: &Config) -> Result<(), StartupError> {
+    log::open(config, logging::probe).map_err(|error| {
+        let rejected = config::log_rejected(&config.settings, error);
+        Refusal::transient(Diagnostic::error(rejected.status)).into()
+    })
+}
+
+fn check_token(config: &Config) -> Result<(), StartupError> {
+    TokenKind::from_option(&config.auth_token)?;
+    Ok(())
+}
+
+fn check_audit(check: &Check, config: &Config) -> Result<(), StartupError> {
     if let (Some(unit), Some(AuditOutput::File(path))) = (
         &check.unit,
         config.audit.as_ref().map(|audit| &audit.output),
@@ -521,7 +509,7 @@ fn check_audit(check: &Check, config: &Config) -> Result<(), Stop> {
                 "--audit-log: the unit cannot write {}: move it to /var/log/etcd, or add ReadWritePaths= to the unit",
                 path.display()
             );
-            return Err(Stop::Configuration(text));
+            return Err(Refusal::lasting(Diagnostic::error(text)).into());
         }
         let is_missing = |made: &std::path::PathBuf| path.parent() == Some(made) && !made.exists();
         // systemd creates it before the first start.

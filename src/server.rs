@@ -13,7 +13,7 @@ mod disk_findings;
 mod downgrade;
 mod drills;
 mod exit;
-pub(crate) mod listeners;
+mod listeners;
 mod overview;
 mod phases;
 mod pitfall_monitor;
@@ -25,8 +25,8 @@ mod shutdown;
 mod signals;
 mod status;
 mod tls_metrics;
+mod witness_status;
 
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,21 +35,18 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::diagnosis::peer_check;
-use crate::startup::data_record;
-use crate::{check, discovery};
+use crate::startup::{StartupError, data_record, log};
 use etcd_api::rpc::Audit;
 use etcd_base::disk::set_wait_handler;
-use etcd_base::secrets::without_secrets;
 use etcd_base::threads;
-use etcd_config::{self as config, Config, Done, Start};
-use etcd_member::node::{NodeHandle, Running};
-use etcd_platform::logging::{self, Line, LogError, message_id};
+use etcd_config::{self as config, Config, Done};
+use etcd_member::node::{Failure, NodeHandle, Running};
+use etcd_platform::logging::{self, LogError};
 use etcd_platform::metrics;
 use etcd_platform::net::HttpClient;
 use etcd_platform::systemd::{self, Notifier};
 use etcd_platform::traces;
-use etcd_proxy as proxy;
-pub(crate) use exit::Stop;
+use exit::Stop;
 use listeners::Serving;
 use phases::{Aborted, OpenedMember, QUORUM_TIMEOUT};
 use problems::Problems;
@@ -69,57 +66,24 @@ const TASKS_MAX: Duration = Duration::from_millis(500);
 /// The same before a conversion, which fails while a task uses the database.
 const CONVERSION_TASKS_MAX: Duration = Duration::from_secs(25);
 
-/// The server program: reads the configuration, sets up logging, runs a member. `other_commands`
-/// are for its man page and completions.
-pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
-    let first = std::env::args_os().nth(1).unwrap_or_default();
-    if first.to_str().is_some_and(proxy::is_command) {
-        return proxy::main().into();
-    }
-    let run = match config::of_this_process() {
-        Start::Run(run) => *run,
-        Start::Check(check) => return end(check::run(*check)),
-        Start::CheckDiscovery(config, warnings) => {
-            let mut done = discovery::check(&config);
-            done.stderr.insert_str(0, &warnings);
-            return end(done);
-        }
-        Start::Describe(description) => {
-            return end(description.write([other_commands(), proxy::commands()].concat()));
-        }
-        Start::Done(done) => return end(done),
-    };
-    match check::open_log(&run.config, logging::init) {
+/// Sets up logging, and runs a member. Fails with what to print if the log cannot be opened.
+pub(crate) fn run(run: config::Run) -> Result<ExitCode, Done> {
+    match log::open(&run.config, logging::init) {
         Ok(()) => {}
         Err(LogError::Thread(error)) => {
-            return Stop::Failure(error.to_string()).report(&run.config);
+            return Ok(Stop::from(StartupError::System(error)).report(&run.config));
         }
-        Err(error) => return end(config::log_rejected(&run.config.settings, error)),
+        Err(error) => return Err(config::log_rejected(&run.config.settings, error)),
     }
     run.notes.into_iter().for_each(logging::emit);
-    serve(run.config)
-}
-
-fn end(done: Done) -> ExitCode {
-    // A closed pipe does not change the exit status.
-    let _ = std::io::stderr().write_all(without_secrets(&done.stderr).as_bytes());
-    let _ = std::io::stdout().write_all(without_secrets(&done.stdout).as_bytes());
-    if done.lines.is_empty() && !done.status.is_empty() {
-        let line = Line::error("failed to verify flags").with("error", done.status.as_str());
-        logging::emit_to_journal(line.exit_reason(message_id::CONFIGURATION_WRONG));
-    }
-    done.lines.into_iter().for_each(logging::emit);
-    if !done.status.is_empty() {
-        Notifier::default().failed(0, &done.status);
-    }
-    ExitCode::from(done.exit_code)
+    Ok(serve(run.config))
 }
 
 /// Runs a member until it is asked to stop or fails. Returns the exit status.
 fn serve(config: Config) -> ExitCode {
     let result = match runtime() {
         Ok(runtime) => run_to_end(runtime, &config),
-        Err(error) => Err(Stop::Failure(threads::cannot_start(error).to_string())),
+        Err(error) => Err(StartupError::System(threads::cannot_start(error)).into()),
     };
     let code = result.map_or_else(|stop| stop.report(&config), |()| ExitCode::SUCCESS);
     logging::flush();
@@ -154,7 +118,7 @@ fn run_to_end(runtime: Runtime, config: &Config) -> Result<(), Stop> {
         // After the calls that were still running have been recorded.
         audit.iter().for_each(|audit| audit.close());
     };
-    if is_downgrading != Ok(true) {
+    if !matches!(is_downgrading, Ok(true)) {
         release(TASKS_MAX);
         return is_downgrading.map(drop);
     }
@@ -164,12 +128,13 @@ fn run_to_end(runtime: Runtime, config: &Config) -> Result<(), Stop> {
         release(CONVERSION_TASKS_MAX);
         threads::join_background();
     })
+    .map_err(Stop::NotConverted)
 }
 
 /// Runs a member. After a requested stop, returns whether a downgrade is enabled.
 async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool, Stop> {
     // Installed before any slow operation, so that a stop during startup is orderly as well.
-    let mut signals = Signals::install().map_err(|error| Stop::Failure(error.to_string()))?;
+    let mut signals = Signals::install().map_err(StartupError::System)?;
     let notifier = Arc::new(Notifier::default());
     let problems = Problems::default();
     let reloader = Reloader::new(problems.clone());
@@ -191,7 +156,8 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
     let recorder = data_record::Recorder::start(config, node.clone()).await;
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
-    let (ready, shared) = (CancellationToken::new(), Arc::new(config.clone()));
+    let ready = CancellationToken::new();
+    let shared = Arc::new(config.clone());
     let peer_tls = serving.tls.iter().find(|it| it.usage() == "peer").cloned();
     let peers = peer_check::PeerCheck::new(config, peer_options.clone(), peer_tls);
     let http = HttpClient::new(peer_options);
@@ -262,7 +228,7 @@ async fn join(
         () = signals.stop() => Err(StopCause::Requested),
         failure = running.failures.recv() => Err(StopCause::Failed(Stop::ended(failure))),
         Ok(_) = running.removed.wait_for(|removed| *removed) => Err(StopCause::Failed(removed(config))),
-        ready = ready => ready.map_err(|failure| StopCause::Failed(failure.into())),
+        ready = ready => ready.map_err(|failure| StopCause::Failed(StartupError::Member(failure.into()).into())),
         () = status::keep_waiting(&node, notifier, problems, config) => Ok(()),
     }
 }
@@ -295,7 +261,7 @@ async fn supervise(
     loop {
         tokio::select! {
             failure = running.failures.recv() => {
-                let is_orderly = failure.as_ref().is_some_and(|failure| failure.is_orderly);
+                let is_orderly = failure.as_ref().is_some_and(Failure::is_orderly);
                 let cause = if is_orderly { StopCause::Orderly } else { StopCause::Failed };
                 return cause(Stop::ended(failure));
             }

@@ -14,26 +14,30 @@ use std::{fs, io};
 use procfs::net::{TcpNetEntry, TcpState};
 
 use super::running_unit::RunningUnit;
-use crate::server::{Stop, listeners};
+use crate::startup::sockets::{ListenError, bind_all, client_ports};
 use etcd_base::disk::{Access, Disk, RealDisk};
-use etcd_base::go::os_error_text;
 use etcd_config::Config;
 use etcd_datadir::migration::{self, Rejection};
-use etcd_http::listener;
+use etcd_http::listener::{self, BindError};
 use etcd_platform::net::{Address, Url};
 
 const PRIVILEGED_PORTS: std::ops::Range<u16> = 1..1024;
 
 /// The errors with which a start would fail to listen.
-pub(super) fn errors(config: &Config, unit: &RunningUnit, is_privileged: bool) -> Vec<Stop> {
-    let (wanted, held) = (wanted(config), held(config, unit));
+pub(super) fn errors(config: &Config, unit: &RunningUnit, is_privileged: bool) -> Vec<ListenError> {
+    let wanted = wanted(config);
+    let held = held(config, unit);
     let mut errors = Vec::new();
     let mut rest = config.clone();
-    for (urls, is_client) in [
-        (&mut rest.listen.peer_urls, false),
-        (&mut rest.listen.client_urls, true),
-        (&mut rest.listen.client_http_urls, true),
-        (&mut rest.listen.metrics_urls, false),
+    for (option, urls, is_client) in [
+        ("listen-peer-urls", &mut rest.listen.peer_urls, false),
+        ("listen-client-urls", &mut rest.listen.client_urls, true),
+        (
+            "listen-client-http-urls",
+            &mut rest.listen.client_http_urls,
+            true,
+        ),
+        ("listen-metrics-urls", &mut rest.listen.metrics_urls, false),
     ] {
         urls.retain(|url| {
             let Ok(address) = url.address() else {
@@ -60,19 +64,28 @@ pub(super) fn errors(config: &Config, unit: &RunningUnit, is_privileged: bool) -
             } else {
                 host_error(&address)
             };
-            errors.extend(error.map(|error| {
-                Stop::Failure(format!(
-                    "listen tcp {address}: bind: {}",
-                    os_error_text(&error)
-                ))
-            }));
+            let failed = error.map(|source| BindError {
+                address,
+                step: "bind",
+                source,
+            });
+            errors.extend(failed.map(|source| ListenError::Bind { option, source }));
             false
         });
     }
+    // All sockets are open at the same time, as in a start.
+    let listen = &rest.listen;
+    let peer = bind_all("listen-peer-urls", &listen.peer_urls, listen.reuse_port);
+    let client = client_ports(&rest);
+    let metrics = bind_all(
+        "listen-metrics-urls",
+        &listen.metrics_urls,
+        listen.reuse_port,
+    );
     errors.extend(
-        listeners::try_all(&rest)
+        [peer.err(), client.err(), metrics.err()]
             .into_iter()
-            .filter_map(Result::err),
+            .flatten(),
     );
     errors
 }
@@ -154,7 +167,7 @@ fn host_error(address: &Address) -> Option<io::Error> {
         return None;
     };
     let bound = listener::bind(&Address::Tcp(host.clone(), 0), false);
-    bound.err().map(|failed| failed.error)
+    bound.err().map(|failed| failed.source)
 }
 
 fn is_socket_file(address: &Address) -> bool {

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use procfs::process::{FDTarget, Process};
 
-use crate::server::listeners::CLIENT_SOCKET_NAME;
+use crate::startup::sockets::CLIENT_SOCKET_NAME;
 use etcd_config::{Diagnostic, Fix, Unit};
 
 /// Empty if the unit is stopped, or systemd does not run.

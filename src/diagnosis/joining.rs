@@ -150,3 +150,13 @@ pub(crate) fn rejoin_enrolled() -> Fix {
         .then("run etcd cluster join with a new token")
         .only("to rejoin")
 }
+
+/// The remedies for an enrolled host whose data does not fit its cluster. They are alternatives, of
+/// which some discard data, so a person has to choose.
+pub(crate) fn replace_enrolled() -> Fix {
+    "if this member's data is lost or has diverged, run `etcd cluster repair --replace`; to finish a join, repeat \
+     `etcd cluster join`; if the members with data are too few for a quorum, run `etcd cluster recover` on one \
+     of them; if the cluster was recovered without this member, run `etcd cluster leave --force`; to roll \
+     back the whole cluster, run `etcd cluster restore`"
+        .into()
+}

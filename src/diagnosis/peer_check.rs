@@ -9,6 +9,7 @@
 //! warning.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -124,7 +125,7 @@ impl PeerCheck {
     ) -> Option<Diagnostic> {
         let listener = self.listener.as_ref()?;
         let own = chain.first()?;
-        let text = |reason: &str| {
+        let text = |reason: &dyn Display| {
             format!("this member will reject connections from the peer {url}: {reason}")
         };
         if let Err(reason) = listener.check_client(chain)? {
@@ -134,7 +135,7 @@ impl PeerCheck {
         let address = address.filter(|_| listener.verifies_client_address())?;
         let verify = |address| timeout(PEER_STEP_TIMEOUT, verify_client_address(own, address));
         let (mut is_certain, reason) = match verify(address).await {
-            Ok(verified) => (true, verified.err()?),
+            Ok(verified) => (true, verified.err()?.to_string()),
             Err(_) => (
                 false,
                 "the names in its certificate are not resolved in time".to_owned(),

@@ -7,10 +7,9 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::server::Stop;
 use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::{Pitfall, ProblemKind};
-use etcd_config::{Config, Diagnostic, EXIT_FAILURE, host_root};
+use etcd_config::{Config, Diagnostic, host_root};
 use etcd_datadir::migration::summarize;
 use etcd_storage::store::database_path;
 use etcd_storage::wal;
@@ -74,18 +73,6 @@ fn nested_names() -> impl Iterator<Item = &'static str> {
     // A file of settings makes it the directory of an instance of etcd@.service.
     let is_instance = |name: &&str| host_root().join(format!("etc/etcd/{name}.conf")).exists();
     NESTED.into_iter().filter(move |name| !is_instance(name))
-}
-
-/// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert`
-/// or a restore into the other one.
-pub(crate) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
-    if config.member.member_dir().exists() || config.settings.is_explicit("data-dir") {
-        return Ok(());
-    }
-    // The data directory may not be mounted yet.
-    SecondDirectory::find(config).map_or(Ok(()), |it| {
-        Err(Stop::Found(Box::new(it.problem), EXIT_FAILURE))
-    })
 }
 
 /// What a member directory holds, and whether clients may have written to it. It may be in use, so

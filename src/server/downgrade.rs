@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use semver::Version;
 
-use super::exit::Stop;
 use etcd_base::disk::{self, RealDisk};
 use etcd_config::Config;
 use etcd_core::membership::{Downgrade, Membership};
@@ -25,6 +24,29 @@ const EXTENSION: Duration = Duration::from_secs(30);
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
 /// A checkpoint may overtake a read of the database.
 const READ_ATTEMPTS: usize = 3;
+
+/// Why the data has not been converted. This server can still use it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConversionError {
+    /// The older etcd would start on the corrupt data.
+    #[error(
+        "a downgrade is enabled, but the data was not converted because it needs a repair; \
+         before you start the older etcd, start this member and stop it once it is ready"
+    )]
+    NeedsRepair,
+    #[error(
+        "a downgrade is enabled, but the data was not converted: {0}; correct that, then run etcdutl migrate"
+    )]
+    Read(#[source] ExportError),
+    #[error(
+        "the data was not converted for etcd {version}: {source}; correct that, then run {command}"
+    )]
+    Write {
+        version: String,
+        source: ExportError,
+        command: String,
+    },
+}
 
 /// The version for which a member that stops now has to convert its data.
 fn target(members: &Membership) -> Option<Version> {
@@ -73,7 +95,7 @@ fn is_converted(member_dir: &Path) -> bool {
 
 /// Converts the data of a member that is stopping, if it is ready for that. `release` returns when
 /// no thread uses the data.
-pub(super) fn convert(config: &Config, release: impl FnOnce()) -> Result<(), Stop> {
+pub(super) fn convert(config: &Config, release: impl FnOnce()) -> Result<(), ConversionError> {
     let notifier = Notifier::default();
     notifier.extend_timeout(EXTENSION);
     let (end, ended) = channel::<()>();
@@ -81,18 +103,13 @@ pub(super) fn convert(config: &Config, release: impl FnOnce()) -> Result<(), Sto
         let _end = end;
         scope.spawn(|| extend_timeout(&notifier, ended));
         release();
-        let members = stored_members(&config.member.member_dir()).map_err(|error| {
-            Stop::Ended(format!(
-                "a downgrade is enabled, but the data was not converted: {error}; correct that, then run etcdutl migrate"
-            ))
-        })?;
+        let members = stored_members(&config.member.member_dir()).map_err(ConversionError::Read)?;
         let target = members.as_ref().and_then(target);
         target.map_or(Ok(()), |target| write(config, &target, &notifier))
     })
 }
 
-/// If the conversion fails, this server can still use the data.
-fn write(config: &Config, target: &Version, notifier: &Notifier) -> Result<(), Stop> {
+fn write(config: &Config, target: &Version, notifier: &Notifier) -> Result<(), ConversionError> {
     let text = format!("{}.{}", target.major, target.minor);
     notifier.stopping(&format!("converting the data for etcd {text}"));
     let member = &config.member;
@@ -106,9 +123,11 @@ fn write(config: &Config, target: &Version, notifier: &Notifier) -> Result<(), S
             fix = format!("{fix} --wal-dir {}", wal_dir.display());
         }
         tracing::warn!(version = text, %error, fix, "failed to convert the data for the downgrade");
-        Stop::Ended(format!(
-            "the data was not converted for etcd {text}: {error}; correct that, then run {fix}"
-        ))
+        ConversionError::Write {
+            version: text.clone(),
+            source: error,
+            command: fix,
+        }
     })?;
     if let Some(quota_bytes) = config.storage.quota_bytes
         && written.upstream_bytes >= quota_bytes
@@ -168,10 +187,8 @@ mod tests {
             format!("--data-dir={path}/data"),
             format!("--wal-dir={path}/wal"),
         ]);
-        let Err(Stop::Ended(text)) = write(&config, &Version::new(3, 6, 0), &Notifier::default())
-        else {
-            panic!("there is no data to convert");
-        };
+        let written = write(&config, &Version::new(3, 6, 0), &Notifier::default());
+        let text = written.unwrap_err().to_string();
         let fix = format!("--data-dir {path}/data --to=3.6 --wal-dir {path}/wal");
         assert!(text.ends_with(&fix), "{text}");
     }

@@ -8,15 +8,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::announce;
+use super::downgrade::{self, ConversionError};
 use super::exit::Stop;
 use super::listeners::Listeners;
 use super::signals::Signals;
-use super::{announce, downgrade, listeners};
-use crate::startup::{bootstrap, data_record, lone_member, memory, old_peers, settings};
+use crate::startup::{
+    Refusal, StartupError, bootstrap, data_dir, data_record, descriptors, lone_member, memory,
+    old_peers, old_settings, settings,
+};
 use etcd_api::rpc::{Audit, TokenKind};
 use etcd_base::disk::{self, RealDisk};
 use etcd_config::diagnostics::{pitfalls, protection};
-use etcd_config::{Config, EXIT_CONFIG, InitialCluster, host_root};
+use etcd_config::{Config, InitialCluster, host_root};
 use etcd_member::node::{
     self, Bootstrap, Forcing, ProofKey, RepairRequest, Repairer, Running, Settings, StartError,
 };
@@ -53,9 +57,9 @@ pub(super) enum Aborted {
     Failed(Stop),
 }
 
-impl<T: Into<Stop>> From<T> for Aborted {
-    fn from(stop: T) -> Self {
-        Self::Failed(stop.into())
+impl<T: Into<StartupError>> From<T> for Aborted {
+    fn from(error: T) -> Self {
+        Self::Failed(Stop::NotStarted(error.into()))
     }
 }
 
@@ -75,17 +79,14 @@ pub(super) async fn run(
     audit: &mut Option<Arc<Audit>>,
 ) -> Result<OpenedMember, Aborted> {
     prepare_process(config, notifier)?;
-    let has_begun = settings::has_begun(config)?;
+    let has_begun = data_dir::has_begun(config)?;
     let mut settings = settings::node(config)?;
     let token_kind = TokenKind::from_option(&config.auth_token)?;
     *audit = settings::audit(config)?;
-    let limits = listeners::connection_limits().map_err(Stop::Configuration)?;
-    crate::startup::old_settings::reject_migration(config)?;
-    // Not a configuration error: a restart succeeds once those peers have stopped.
-    let rejected = Box::pin(old_peers::reject_migration(config, &settings.http)).await;
-    rejected.map_err(Stop::Failure)?;
-    let resolved = Box::pin(Forcing::resolve(&mut settings)).await;
-    resolved.map_err(Stop::Configuration)?;
+    let limits = descriptors::connection_limits()?;
+    old_settings::reject_migration(config)?;
+    Box::pin(old_peers::reject_migration(config, &settings.http)).await?;
+    Box::pin(Forcing::resolve(&mut settings)).await?;
     let mut startup = Startup {
         config,
         member_dir: config.member.member_dir(),
@@ -113,27 +114,27 @@ pub(super) async fn run(
     })
 }
 
-fn prepare_process(config: &Config, notifier: &Notifier) -> Result<(), Stop> {
+fn prepare_process(config: &Config, notifier: &Notifier) -> Result<(), StartupError> {
     announce::initializing(config);
     #[cfg(feature = "failpoints")]
-    etcd_base::failpoint::start().map_err(Stop::Configuration)?;
-    memory::lock_if_configured(config).map_err(Stop::Configuration)?;
+    etcd_base::failpoint::start().map_err(StartupError::setting)?;
+    memory::lock_if_configured(config)?;
     if let Some(options) = &config.tracing {
-        traces::start(options).map_err(Stop::Configuration)?;
+        traces::start(options).map_err(StartupError::setting)?;
     }
     // On a slow disk, the first reads block this task before `waiting` can ask for more time.
     notifier.extend_timeout(START_EXTENSION);
     if let Some(problem) = protection::errors(config).into_iter().next() {
-        return Err(Stop::Found(Box::new(problem), EXIT_CONFIG));
+        return Err(Refusal::lasting(problem).into());
     }
     if let Some(unit) = etcd_config::own_unit() {
-        settings::check_persistence(&unit, config)?;
+        data_dir::check_persistence(&unit, config)?;
     }
-    if let Some((problem, exit_code)) = data_record::refusal(config) {
-        return Err(Stop::Found(Box::new(problem), exit_code));
+    if let Some(refusal) = data_record::refusal(config) {
+        return Err(refusal.into());
     }
-    settings::remove_empty_database(config)?;
-    settings::check_data_dir(config)
+    data_dir::remove_empty_database(config)?;
+    data_dir::prepare(config)
 }
 
 fn repairer(config: &Config, settings: &Settings, notifier: &Arc<Notifier>) -> Repairer {
@@ -169,7 +170,7 @@ impl Startup<'_> {
         let read = tokio::task::spawn_blocking(move || downgrade::is_enabled(&member_dir));
         let read = waiting(self.notifier, Duration::ZERO, disk::operations, read).await;
         Err(Aborted::Requested {
-            is_downgrading: read.map_err(|error| Stop::Failure(error.to_string()))?,
+            is_downgrading: read?,
         })
     }
 
@@ -180,7 +181,7 @@ impl Startup<'_> {
     async fn reject_lone_member(&mut self, options: &HttpOptions) -> Result<(), Aborted> {
         let found = Box::pin(lone_member::refusal(self.config, options));
         match self.phase(Duration::ZERO, disk::operations, found).await? {
-            Some(problem) => Err(Stop::Found(Box::new(problem), EXIT_CONFIG).into()),
+            Some(problem) => Err(Refusal::lasting(problem).into()),
             None => Ok(()),
         }
     }
@@ -249,7 +250,7 @@ impl Startup<'_> {
         }
         let (id, view) = (running.handle.identity().member_id, running.handle.view());
         if pitfalls::is_locked_out(self.config, id, &view.membership) {
-            return Err(Stop::Found(Box::new(pitfalls::lost_settings()), EXIT_CONFIG).into());
+            return Err(Refusal::lasting(pitfalls::lost_settings()).into());
         }
         Ok(running)
     }
@@ -265,7 +266,7 @@ impl Startup<'_> {
             }) => waiting(self.notifier, Duration::ZERO, progress, opening).await,
             opened => opened?,
         };
-        Ok(opened.map_err(|error| Stop::Failure(error.to_string()))?)
+        Ok(opened?)
     }
 }
 
@@ -274,11 +275,7 @@ fn without_conversion(aborted: Aborted) -> Aborted {
     match aborted {
         Aborted::Requested {
             is_downgrading: true,
-        } => Aborted::Failed(Stop::Ended(
-            "a downgrade is enabled, but the data was not converted because it needs a repair; \
-             before you start the older etcd, start this member and stop it once it is ready"
-                .to_owned(),
-        )),
+        } => Aborted::Failed(Stop::NotConverted(ConversionError::NeedsRepair)),
         aborted => aborted,
     }
 }

@@ -10,7 +10,7 @@ use super::listeners::Serving;
 use etcd_base::types::MemberId;
 use etcd_config::Config;
 use etcd_http::listener::Shutdown;
-use etcd_member::node::{NodeHandle, Running};
+use etcd_member::node::{Failure, NodeHandle, Running};
 use etcd_platform::logging;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Notifier;
@@ -78,8 +78,9 @@ pub(super) async fn stop(
     let stopped = tokio::task::spawn_blocking(move || running.try_stop()).await;
     serving.finish_peers().await;
     serving.finish_sampler().await;
-    let stopped = stopped.map_err(|error| Stop::Failure(error.to_string()));
-    let stopped = stopped.and_then(|stopped| Ok(stopped?));
+    let stopped = stopped
+        .unwrap_or_else(|panic| Err(Failure::new("stop", panic)))
+        .map_err(Stop::Ended);
     if stopped.is_ok() {
         announce::closing(config, "closed etcd server");
     }

@@ -9,7 +9,7 @@ use super::disk_findings;
 use super::problems::Problems;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
-use crate::startup::witness;
+use super::witness_status;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
 use etcd_config::diagnostics::contradictions::Expected;
@@ -108,7 +108,7 @@ impl Line {
             members: Some(members),
             peers,
             catch_up: self.catch_up.text(&self.node),
-            witness: self.node.witness().map(witness::label),
+            witness: self.node.witness().map(witness_status::label),
             db_bytes: Some((
                 u64::try_from(view.size_bytes).unwrap_or(0),
                 self.quota_bytes,
@@ -155,7 +155,7 @@ impl Line {
         });
         let unprotected = self.unprotected.clone().into_iter();
         unprotected
-            .chain(witness::finding(&self.node))
+            .chain(witness_status::finding(&self.node))
             .chain(rejected)
             .chain(self.quota_warning.finding())
             .chain(disk_findings::findings(&self.node))
@@ -234,7 +234,7 @@ pub(super) async fn keep_waiting(
         let state = catch_up.text(node);
         let state = state.unwrap_or_else(|| "waiting for a leader".to_owned());
         let words_max = STATUS_WORDS_MAX.saturating_sub(word_count(&state));
-        let of_witness = witness::finding(node).map(|it| shortened(it.text, words_max));
+        let of_witness = witness_status::finding(node).map(|it| shortened(it.text, words_max));
         let obstacle = summary.text(&problems.obstacles(), words_max);
         let cause = of_witness.or(obstacle.filter(|_| node.status().leader == 0));
         notifier.status(&Vec::from_iter([state].into_iter().chain(cause)).join("; "));
@@ -322,7 +322,7 @@ fn gather(node: &NodeHandle, expected: &Expected, problems: &Problems, metrics: 
     let view = node.view();
     backup_metrics::gather(&node.backups(), metrics);
     quota_metrics::gather(&view, metrics);
-    witness::gather(node, metrics);
+    witness_status::gather(node, metrics);
     let links = view.membership.members().flat_map(|member| {
         let id = MemberId(member.id);
         let links = node.peers().links(id).into_iter().zip(["out", "in"]);

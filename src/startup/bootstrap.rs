@@ -3,21 +3,20 @@
 //! The checks, their order and their texts are etcd's; each error also says what to do. Nothing is
 //! written before all checks have passed.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use super::running_cluster::{RunningCluster, ask_members};
+use super::{Refusal, StartupStep};
 use crate::diagnosis::{addresses, host, joining, peers};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{MemberId, RestoreId};
-use etcd_config::{
-    Config, EXIT_CONFIG, EXIT_FAILURE, Fix, InitialCluster, Mismatch, same_addresses,
-};
+use etcd_config::{Config, Diagnostic, Fix, InitialCluster, Mismatch, same_addresses};
 use etcd_core::membership::{Member, cluster_id};
 use etcd_member::node::{Bootstrap, RepairRequest};
 use etcd_platform::logging;
-use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url, url};
-use etcd_platform::tls;
+use etcd_platform::net::{ForwardProxies, HttpClient, Url, url};
 use etcd_storage::store::{Store, database_path};
 use etcd_storage::wal;
 
@@ -32,40 +31,20 @@ const OWN_ENTRY: [&str; 3] = ["initial-cluster", "name", "initial-advertise-peer
 const REPLACE: &str = "mount its data directory; if too few members are left for a quorum, run etcd cluster recover on one \
                        that has data; otherwise replace it with etcdctl member replace";
 
-/// Why a member cannot start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StartRejection {
-    /// etcd's text.
-    pub(crate) text: String,
-    /// What to do.
-    pub(crate) fix: Box<Fix>,
-    /// The options that are involved.
-    pub(crate) options: &'static [&'static str],
-    /// [`EXIT_CONFIG`] if restarting cannot help, [`EXIT_FAILURE`] if the problem may be temporary.
-    pub(crate) exit_code: u8,
-    pub(crate) is_from_discovery: bool,
-    /// Whether `fix` is to change the membership by hand.
-    pub(crate) changes_members: bool,
-}
-
-impl StartRejection {
-    fn about(self, options: &'static [&'static str]) -> Self {
-        Self { options, ..self }
-    }
-
-    fn changing_members(self) -> Self {
-        Self {
-            changes_members: true,
-            ..self
-        }
+/// On an enrolled host, replaces advice to use `etcdctl member`, which would leave the PKI behind.
+fn member_change(config: &Config, by_hand: impl Into<Fix>) -> Fix {
+    if config.is_enrolled() {
+        joining::replace_enrolled()
+    } else {
+        by_hand.into()
     }
 }
 
 /// The data directory may not be mounted yet.
-fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> StartRejection {
+fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> Refusal {
     let text = format!("member {own} has already been bootstrapped");
     if let Some(fix) = misplaced_wal(config) {
-        return failure(text, fix).about(&["wal-dir"]);
+        return failure(text, fix).about(config, &["wal-dir"]);
     }
     let fix = copied_settings(config).unwrap_or_else(|| {
         let is_known = joining::reserved_entry(config, members).is_none();
@@ -77,11 +56,11 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
             )
             .remarking("after a replacement, start it with the settings that the command prints")
     });
-    failure(text, fix).about(&["data-dir"]).changing_members()
+    failure(text, member_change(config, fix)).about(config, &["data-dir"])
 }
 
 /// Predicts the error with which a member that has bootstrapped opens a database without a WAL.
-pub(crate) fn check_no_database(config: &Config) -> Result<(), StartRejection> {
+pub(crate) fn check_no_database(config: &Config) -> Result<(), Refusal> {
     let member_dir = config.member.member_dir();
     let awaits_repair = !matches!(RepairRequest::load(&RealDisk, &member_dir), Ok(None));
     // In this order, because the member may be making its first start.
@@ -102,7 +81,7 @@ pub(crate) fn check_no_database(config: &Config) -> Result<(), StartRejection> {
          member, and never use an older copy of them",
         member_dir.display()
     ).into());
-    Err(failure(text, fix).about(&["wal-dir"]))
+    Err(failure(text, fix).about(config, &["wal-dir"]))
 }
 
 /// For a WAL directory that was set without moving the WAL.
@@ -159,42 +138,33 @@ fn own_entry_fix(config: &Config, cluster: &InitialCluster) -> Fix {
     }
 }
 
-/// An error that requires another configuration.
-fn mistake(text: impl Into<String>, fix: impl Into<Fix>) -> StartRejection {
-    StartRejection {
-        text: text.into(),
-        fix: Box::new(fix.into()),
-        options: &[],
-        exit_code: EXIT_CONFIG,
-        is_from_discovery: false,
-        changes_members: false,
-    }
+/// An error that requires another configuration. `text` is etcd's.
+fn mistake(text: impl ToString, fix: impl Into<Fix>) -> Refusal {
+    let problem = Diagnostic::error(text.to_string()).with_fix(fix);
+    Refusal::lasting(problem).in_step(StartupStep::Bootstrap)
 }
 
 /// An error that may be temporary.
-fn failure(text: impl Into<String>, fix: impl Into<Fix>) -> StartRejection {
-    StartRejection {
-        exit_code: EXIT_FAILURE,
+fn failure(text: impl ToString, fix: impl Into<Fix>) -> Refusal {
+    Refusal {
+        is_final: false,
         ..mistake(text, fix)
     }
 }
 
 /// The initial cluster as it is configured, or listed in DNS. With a discovery service it is this
 /// member alone, until the service names the others.
-pub(crate) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRejection> {
+pub(crate) async fn initial_cluster(config: &Config) -> Result<InitialCluster, Refusal> {
     let cluster = &config.cluster;
-    let text = |error: String| format!("error setting up initial cluster: {error}");
+    let text = |error: &dyn Display| format!("error setting up initial cluster: {error}");
     if uses_discovery_service(config) {
         let (name, urls) = (&config.member.name, &cluster.advertise_peer_urls);
         Ok(InitialCluster::of(name, urls))
     } else if !cluster.discovery_domain.is_empty() {
-        let found = match Resolver::of_system() {
-            Ok(resolver) => members_in_dns(&resolver, Query::of(config)).await,
-            Err(reason) => Err(reason),
-        };
+        let found = members_in_dns(Query::of(config)).await;
         found.map_err(|error| {
             failure(
-                text(error),
+                text(&error),
                 "run etcd discovery check: it shows the records, and which one matches this member",
             )
         })
@@ -204,7 +174,7 @@ pub(crate) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
             "write {list} like n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380, without blanks"
         );
         InitialCluster::parse(&cluster.initial_cluster)
-            .map_err(|error| mistake(text(error), fix).about(LIST))
+            .map_err(|error| mistake(text(&error), fix).about(config, LIST))
     }
 }
 
@@ -216,12 +186,12 @@ pub(crate) fn uses_discovery_service(config: &Config) -> bool {
 pub(crate) async fn check_cluster(
     config: &Config,
     cluster: &InitialCluster,
-) -> Result<(), StartRejection> {
+) -> Result<(), Refusal> {
     let name = &config.member.name;
     let spelling = |option| config.settings.spelling(option);
     cluster
         .urls_of(name)
-        .map_err(|text| mistake(text, own_entry_fix(config, cluster)).about(&OWN_ENTRY))?;
+        .map_err(|text| mistake(text, own_entry_fix(config, cluster)).about(config, &OWN_ENTRY))?;
     if !config.cluster.join_existing {
         check_advertised(config, cluster.clone()).await?;
     }
@@ -253,7 +223,7 @@ pub(crate) async fn bootstrap(
     config: &Config,
     cluster: InitialCluster,
     http: &HttpClient,
-) -> Result<Bootstrap, StartRejection> {
+) -> Result<Bootstrap, Refusal> {
     let name = &config.member.name;
     check_cluster(config, &cluster).await?;
     let members = with_ids(config, &cluster)?;
@@ -267,24 +237,24 @@ pub(crate) async fn bootstrap(
     }
 }
 
-fn shared_urls(config: &Config, text: String) -> StartRejection {
+fn shared_urls(config: &Config, text: impl ToString) -> Refusal {
     let list = config.settings.spelling("initial-cluster");
     mistake(
         text,
         format!("give each member its own peer URLs in {list}"),
     )
-    .about(LIST)
+    .about(config, LIST)
 }
 
 /// The members with the ids they get in the new cluster.
-fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, StartRejection> {
+fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, Refusal> {
     let members = cluster.with_ids(config.cluster.id_token());
     members.map_err(|text| shared_urls(config, text))
 }
 
 /// Checks that both lists of URLs lead to the same addresses. Resolving host names may take a
 /// while.
-async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<(), StartRejection> {
+async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<(), Refusal> {
     let name = config.member.name.clone();
     let advertised = config.cluster.advertise_peer_urls.clone();
     let fix = own_entry_fix(config, &cluster);
@@ -296,7 +266,7 @@ async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<()
                 "every member must be able to resolve the others' names",
             )
         } else {
-            mistake(mismatch.text, fix).about(&OWN_ENTRY)
+            mistake(mismatch.text, fix).about(config, &OWN_ENTRY)
         }
     })
 }
@@ -317,7 +287,7 @@ async fn bootstrap_new_cluster(
     members: Vec<Member>,
     others: &[Url],
     http: &HttpClient,
-) -> Result<Bootstrap, StartRejection> {
+) -> Result<Bootstrap, Refusal> {
     let name = &config.member.name;
     let own = members.iter().find(|member| member.name == *name);
     let own = MemberId(own.map_or(0, |member| member.id));
@@ -349,17 +319,18 @@ async fn bootstrap_new_cluster(
 }
 
 /// Bootstraps a cluster with the members that the discovery service lists.
-async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartRejection> {
+async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, Refusal> {
     let registered = InitialCluster::of(&config.member.name, &config.cluster.advertise_peer_urls);
     if let Some(url) = &config.cluster.discovery_url {
         let cluster = discovery::join_by_url(url, own, &registered).await;
-        let cluster = cluster.map_err(|error| StartRejection {
-            is_from_discovery: true,
-            changes_members: error.has_fix_by_member_change(),
-            ..failure(
-                format!("failed to join discovery cluster ({error})"),
-                error.fix(),
-            )
+        let cluster = cluster.map_err(|error| {
+            let fix = if error.has_fix_by_member_change() {
+                member_change(config, error.fix())
+            } else {
+                error.fix().into()
+            };
+            let text = format!("failed to join discovery cluster ({error})");
+            failure(text, fix).in_step(StartupStep::Discovery)
         })?;
         return Ok(Bootstrap::new_cluster(own, with_ids(config, &cluster)?));
     }
@@ -376,7 +347,7 @@ async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartReje
         tracing::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
         let fix = "each new cluster needs a unique token, and its size registered with the discovery service: etcdctl put \
                    /_etcd/registry/TOKEN/_config/size 3";
-        StartRejection { is_from_discovery: true, ..failure(error.to_string(), fix) }
+        failure(error, fix).in_step(StartupStep::Discovery)
     })?;
     Ok(Bootstrap::new_cluster(own, with_ids(config, &cluster)?))
 }
@@ -386,7 +357,7 @@ async fn join(
     members: &[Member],
     others: &[Url],
     http: &HttpClient,
-) -> Result<Bootstrap, StartRejection> {
+) -> Result<Bootstrap, Refusal> {
     let compare = format!(
         "{} must have exactly the members and peer URLs that etcdctl member list shows; a new member is added with \
          etcdctl member add before its first start",
@@ -397,11 +368,12 @@ async fn join(
         Ok(running) => running,
         Err(error) => {
             let text = format!("cannot fetch cluster info from peer urls: {error}");
-            return Err(StartRejection {
-                // Such as the founder of a cluster that has since grown, without its data.
-                changes_members: others.is_empty(),
-                ..failure(text, unreachable_cluster_fix(config, members, http).await)
-            });
+            let mut fix = Fix::from(unreachable_cluster_fix(config, members, http).await);
+            // Such as the founder of a cluster that has since grown, without its data.
+            if others.is_empty() {
+                fix = member_change(config, fix);
+            }
+            return Err(failure(text, fix));
         }
     };
     let invalid = |reason: &str| {
@@ -409,15 +381,12 @@ async fn join(
             Some(_) => Some(joining::use_entry(config, &running.members)),
             None => joining::admission(config, &running.members),
         };
-        failure(
-            format!("error validating peerURLs {running}: {reason}"),
-            step.map_or_else(
-                || compare.as_str().into(),
-                |step| step.explained(format!("{compare}:")),
-            ),
-        )
-        .about(LIST)
-        .changing_members()
+        let fix = step.map_or_else(
+            || compare.as_str().into(),
+            |step| step.explained(format!("{compare}:")),
+        );
+        let text = format!("error validating peerURLs {running}: {reason}");
+        failure(text, member_change(config, fix)).about(config, LIST)
     };
     if running.members.len() != members.len() {
         return Err(invalid("member count is unequal"));
@@ -527,14 +496,6 @@ fn match_names(
     Ok(ids)
 }
 
-/// Checks the cipher suites, even if no URL uses TLS.
-pub(crate) fn check_cipher_suites(config: &Config) -> Result<(), String> {
-    for suite in &config.client_tls.cipher_suites {
-        tls::check_cipher_suite(suite).map_err(|error| error.to_string())?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use std::io;
@@ -611,7 +572,7 @@ pub(crate) mod tests {
     }
 
     /// Starts member `b` at `http://127.0.0.1:1`, with others in its initial cluster.
-    async fn begin(others: &str, flags: &[&str]) -> Result<Bootstrap, StartRejection> {
+    async fn begin(others: &str, flags: &[&str]) -> Result<Bootstrap, Refusal> {
         let mut words = vec![
             "--name=b".to_owned(),
             "--initial-advertise-peer-urls=http://127.0.0.1:1".to_owned(),
@@ -663,10 +624,10 @@ pub(crate) mod tests {
         );
         let rejection = begin(&format!(",a={url}"), &[]).await.unwrap_err();
         assert_eq!(
-            rejection.text,
+            rejection.problem.text,
             format!("member {own} has already been bootstrapped")
         );
-        assert_eq!(rejection.exit_code, EXIT_FAILURE);
+        assert!(!rejection.is_final);
     }
 
     const JOIN: &str = "--initial-cluster-state=existing";
@@ -676,7 +637,7 @@ pub(crate) mod tests {
         let endpoint = "--discovery-endpoints=http://127.0.0.1:9";
         let flags = ["--initial-cluster=", "--discovery-token=t", endpoint, JOIN];
         let text = "discovery URL should not be set when joining existing initial cluster";
-        assert_eq!(begin("", &flags).await.unwrap_err().text, text);
+        assert_eq!(begin("", &flags).await.unwrap_err().problem.text, text);
     }
 
     #[tokio::test]
@@ -746,9 +707,17 @@ pub(crate) mod tests {
                     assert_eq!((bootstrap.member_id, is_rejected), (MemberId(6), false))
                 }
                 Err(rejection) => {
-                    assert_eq!(rejection.text, "member 6 has already been bootstrapped");
-                    assert!(rejection.fix.to_string().contains("etcd cluster recover"));
-                    assert_eq!((rejection.exit_code, is_rejected), (EXIT_FAILURE, true));
+                    assert_eq!(
+                        rejection.problem.text,
+                        "member 6 has already been bootstrapped"
+                    );
+                    assert!(
+                        rejection
+                            .problem
+                            .to_string()
+                            .contains("etcd cluster recover")
+                    );
+                    assert!(is_rejected && !rejection.is_final);
                 }
             }
         }
@@ -829,14 +798,14 @@ pub(crate) mod tests {
                 cluster(&known.join(" ")) + &text
             };
             let rejection = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
-            assert!(rejection.text.starts_with(&expected), "{}\n{expected}", rejection.text);
-            assert_eq!(rejection.exit_code, EXIT_FAILURE);
+            assert!(rejection.problem.text.starts_with(&expected), "{}\n{expected}", rejection.problem.text);
+            assert!(!rejection.is_final);
         }
         let (closed, url) = port().await;
         drop(closed);
         let rejection = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
         assert_eq!(
-            rejection.text,
+            rejection.problem.text,
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
         );
     }
@@ -869,8 +838,8 @@ pub(crate) mod tests {
         ] {
             let rejection = begin(others, flags).await.unwrap_err();
             assert_eq!(
-                (rejection.text.as_str(), rejection.exit_code),
-                (text, EXIT_CONFIG)
+                (rejection.problem.text.as_str(), rejection.is_final),
+                (text, true)
             );
         }
     }

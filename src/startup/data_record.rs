@@ -15,10 +15,11 @@ use procfs::process::{MountInfo, Process};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+use super::Refusal;
 use etcd_base::disk::{RealDisk, parent_of};
 use etcd_base::types::{BoxError, ClusterId, MemberId, RestoreId};
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::{Config, Diagnostic, EXIT_CONFIG, EXIT_FAILURE, Fix, host_root};
+use etcd_config::{Config, Diagnostic, Fix, host_root};
 use etcd_datadir::migration::{StoredMember, may_have_keys, summarize};
 use etcd_member::node::NodeHandle;
 use etcd_pki::files::{self, FileAccess};
@@ -196,9 +197,10 @@ impl DataRecord {
     }
 }
 
-/// The error of a member whose unit has served keys that are elsewhere now, with its exit status.
-pub(crate) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
-    let (settings, path) = (&config.settings, config.settings.data_record()?);
+/// The error of a member whose unit has served keys that are elsewhere now.
+pub(crate) fn refusal(config: &Config) -> Option<Refusal> {
+    let settings = &config.settings;
+    let path = settings.data_record()?;
     let own = Place::of(config, path);
     let has_own_keys = || own.has_database() && own.may_have_keys();
     let error = |text: String, fix: Fix| {
@@ -216,7 +218,7 @@ pub(crate) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
         Err(reason) => {
             let text = format!("cannot read where this unit has its keys: {reason}");
             let fix = "check that the data directory is the right one, and is mounted";
-            return Some((error(text, fix.into()), EXIT_FAILURE));
+            return Some(Refusal::transient(error(text, fix.into())));
         }
     };
     let old = &record.place;
@@ -228,7 +230,7 @@ pub(crate) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
         let fix = "mount their disk there, or unmount what hides them";
         // A restart succeeds once the disk is mounted.
         return (record.has_keys && !record.is_succeeded_by(&own, record.index, config))
-            .then(|| (error(text, fix.into()), EXIT_FAILURE));
+            .then(|| Refusal::transient(error(text, fix.into())));
     }
     if resolved(&old.data_dir) == own.data_dir || !old.has_database() || !old.may_have_keys() {
         return None;
@@ -263,7 +265,7 @@ pub(crate) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
     }
     // A restart could find a copy that is still incomplete.
     let problem = error(text, fix).about(settings, &["data-dir"]);
-    Some((problem, EXIT_CONFIG))
+    Some(Refusal::lasting(problem))
 }
 
 /// Keeps the record of a running member.

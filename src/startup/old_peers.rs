@@ -1,4 +1,4 @@
-//! Keeps this member out of a cluster in which etcd 3.4 or older runs.
+//! Keeps this member out of a cluster in which upstream etcd 3.4 or older runs.
 //!
 //! Those versions panic at the entry with which a member publishes itself, and again at each of
 //! their starts.
@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::Refusal;
 use crate::diagnosis::peer_check::peer_urls;
 use etcd_base::disk::RealDisk;
-use etcd_config::Config;
+use etcd_config::{Config, Diagnostic};
 use etcd_datadir::migration::summarize;
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::Store;
@@ -21,7 +22,10 @@ pub(crate) const FIX: &str =
     "upgrade all members to etcd 3.5 first, or stop all of them and then migrate each in place";
 
 /// Before the data is converted, so that etcd 3.4 can still start on it.
-pub(crate) async fn reject_migration(config: &Config, options: &HttpOptions) -> Result<(), String> {
+pub(crate) async fn reject_migration(
+    config: &Config,
+    options: &HttpOptions,
+) -> Result<(), Refusal> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     if Store::exists(&RealDisk, &member_dir) || config.cluster.force_new {
         return Ok(());
@@ -33,7 +37,9 @@ pub(crate) async fn reject_migration(config: &Config, options: &HttpOptions) -> 
     };
     let peers = peer_urls(stored.member_id, &stored.membership);
     let found = find(&HttpClient::new(options.clone()), &peers).await;
-    found.map_or(Ok(()), |text| Err(format!("{text}: {FIX}")))
+    // A restart succeeds once those peers have stopped.
+    let problem = found.map(|text| Diagnostic::error(format!("{text}: {FIX}")));
+    problem.map(Refusal::transient).map_or(Ok(()), Err)
 }
 
 /// Describes the first peer that runs such a version.

@@ -1,15 +1,15 @@
-//! Keeps a member from taking over the data of etcd 3.3 with TLS settings that would lock out its
-//! clients or peers.
+//! Keeps a member from taking over the data of upstream etcd 3.3 with TLS settings that would lock
+//! out its clients or peers.
 
-use crate::server::Stop;
+use super::Refusal;
 use etcd_base::disk::RealDisk;
-use etcd_config::{Config, Tls};
+use etcd_config::{Config, Diagnostic, Tls};
 use etcd_datadir::migration::summarize;
 use etcd_platform::net::Url;
 use etcd_storage::store::Store;
 
 /// Before the data is converted, so that etcd 3.3 can still start on it.
-pub(crate) fn reject_migration(config: &Config) -> Result<(), Stop> {
+pub(crate) fn reject_migration(config: &Config) -> Result<(), Refusal> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let Some(change) = change_of_meaning(config) else {
         return Ok(());
@@ -25,10 +25,10 @@ pub(crate) fn reject_migration(config: &Config) -> Result<(), Stop> {
         .and_then(|stored| semver::Version::parse(stored.membership.version()?).ok());
     // Every cluster has version 3.0 until its leader has heard from all members.
     match version.filter(|it| it.major == 3 && (1..=3).contains(&it.minor)) {
-        Some(version) => Err(Stop::Configuration(format!(
+        Some(version) => Err(Refusal::lasting(Diagnostic::error(format!(
             "the data is that of etcd 3.{}, {change}",
             version.minor
-        ))),
+        )))),
         None => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
-//! Finds the setting behind an error of the operating system, and the remedy for this host.
+//! Finds the setting behind a [`StartupError`], and the fix for this host.
 //!
-//! The layers that open files and ports do not know the settings. Their errors contain the path or
-//! the address and the system's reason, which is enough to find the option.
+//! The layers that open files do not know the settings. Their errors have the path, which is
+//! compared with those in the settings.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -11,9 +11,14 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Gid, Group, User, access, getegid, geteuid};
 
-use crate::diagnosis::addresses;
+use super::StartupError;
+use super::sockets::ListenError;
+use crate::diagnosis::{addresses, joining};
 use etcd_config::{Config, Diagnostic, Fix};
-use etcd_platform::net::Url;
+use etcd_http::listener::BindError;
+use etcd_member::node::{Exclusion, Failure, FileFailure, StartError};
+use etcd_platform::net::{Address, Url};
+use etcd_platform::tls::TlsError;
 
 const LISTEN_OPTIONS: [&str; 4] = [
     "listen-peer-urls",
@@ -40,31 +45,32 @@ const KEY_READERS: &str = "ssl-cert";
 /// How many names of a directory the advice about a missing file lists.
 const LISTED_FILES_MAX: usize = 12;
 
-/// The reason in an error text of the system or of Go.
-pub(crate) fn errno(text: &str) -> Option<Errno> {
-    let known = [
-        ("read-only file system", Errno::EROFS),
-        ("permission denied", Errno::EACCES),
-        ("no space left", Errno::ENOSPC),
-        ("too many open files", Errno::EMFILE),
-        ("input/output error", Errno::EIO),
-        ("address already in use", Errno::EADDRINUSE),
-        ("cannot assign requested address", Errno::EADDRNOTAVAIL),
-    ];
-    let text = text.to_lowercase();
-    known
-        .into_iter()
-        .find_map(|(part, errno)| text.contains(part).then_some(errno))
+/// The error with its setting and its fix. This has to run as the member's user.
+pub(crate) fn explain(config: &Config, error: &StartupError) -> Diagnostic {
+    let problem = Diagnostic::error(error.to_string());
+    let remedy = match error {
+        StartupError::Refused(refusal) => return (*refusal.problem).clone(),
+        StartupError::Member(
+            StartError::Excluded(exclusion) | StartError::Failed(Failure::Excluded(exclusion)),
+        ) if config.is_enrolled() => return exclusion_of_enrolled_host(exclusion),
+        StartupError::Member(StartError::Corrupt(_)) => {
+            return problem.about(&config.settings, &["data-dir", "wal-dir"]);
+        }
+        StartupError::Listen(ListenError::Bind { option, source }) => {
+            listener(config, option, source)
+        }
+        // Self-signed certificates are in the data directory.
+        StartupError::Tls(tls) => tls_file(config, tls).or_else(|| directory(config, error.file())),
+        _ => directory(config, error.file()),
+    };
+    with_remedy(config, problem, remedy)
 }
 
-/// Adds the setting and the fix to the reason for a failed start. It has to run as the member's
-/// user.
-pub(crate) fn explain(config: &Config, mut problem: Diagnostic) -> Diagnostic {
-    let text = &problem.text;
-    let found = listener(config, text)
-        .or_else(|| tls_file(config, text))
-        .or_else(|| directory(config, text));
-    if let Some((options, fix)) = found.filter(|_| problem.fix.is_none()) {
+/// The options that are involved, and what to do unless the error says it.
+type Remedy = (Vec<&'static str>, Option<Fix>);
+
+fn with_remedy(config: &Config, mut problem: Diagnostic, remedy: Option<Remedy>) -> Diagnostic {
+    if let Some((options, fix)) = remedy {
         let settings = &config.settings;
         let places = options.into_iter().map(|option| {
             let given = settings
@@ -78,59 +84,29 @@ pub(crate) fn explain(config: &Config, mut problem: Diagnostic) -> Diagnostic {
     problem
 }
 
-/// The options that are involved, and what to do unless the error says it.
-type Remedy = (Vec<&'static str>, Option<Fix>);
+/// Replaces advice to use `etcdctl member`, which would leave the PKI behind.
+fn exclusion_of_enrolled_host(exclusion: &Exclusion) -> Diagnostic {
+    let fix = match exclusion {
+        Exclusion::Removed(_) => joining::rejoin_enrolled(),
+        _ => joining::replace_enrolled(),
+    };
+    Diagnostic::error(exclusion.without_remedy()).with_fix(fix)
+}
 
-fn listener(config: &Config, text: &str) -> Option<Remedy> {
-    let all = LISTEN_OPTIONS.iter().flat_map(|option| {
-        config
-            .settings
-            .urls(option)
-            .iter()
-            .map(move |url| (*option, url))
-    });
-    let address = |url: &Url| url.authority().replace("localhost", "127.0.0.1");
-    let text = text.replace("localhost", "127.0.0.1");
-    let (option, url) = all
-        .clone()
-        .find(|(_, url)| text.contains(&format!("listen tcp {}:", address(url))))?;
-    let (host, port) = url.host_port()?;
-    let is_wildcard = |url: &Url| matches!(url.host(), "0.0.0.0" | "::");
-    let overlapping = all.clone().find(|(other_option, other)| {
-        // The client URLs may name one address with both schemes.
-        (*other_option != option || other.authority() != url.authority())
-            && other
-                .host_port()
-                .is_some_and(|(_, other_port)| other_port == port)
-            && (is_wildcard(url) || is_wildcard(other) || address(other) == address(url))
-    });
-    let fix = match (errno(&text)?, overlapping) {
-        (Errno::EADDRINUSE, Some((other_option, other))) if other_option == option => {
-            let (kept, covered) = if is_wildcard(url) {
-                (url, other)
-            } else {
-                (other, url)
-            };
-            let mut urls = config.settings.urls(option).to_vec();
-            urls.retain(|url| url != covered);
-            config
-                .settings
-                .assign(option, &etcd_platform::net::url::join(&urls))
-                .explained(format!("{kept} already includes the address of {covered}, so"))
-        }
-        (Errno::EADDRINUSE, Some((other_option, _))) => {
-            let [one, other] = [option, other_option].map(|it| config.settings.spelling(it));
-            let fix = format!(
-                "{one} and {other} need different ports; the usual ones are 2379 for clients, 2380 for peers and 2381 for metrics"
-            );
-            return Some((vec![option, other_option], Some(fix.into())));
-        }
-        (Errno::EADDRINUSE, None) => format!(
-            "another program has port {port}, and `ss -Hltnp sport = :{port}` names it; stop that program (for systemd, \
-             its socket unit), or choose another port here and in the advertised URL"
-        ).into(),
-        (Errno::EADDRNOTAVAIL, _) => addresses::foreign_address(config, host),
-        (Errno::EACCES, _) => {
+fn listener(config: &Config, option: &'static str, error: &BindError) -> Option<Remedy> {
+    let Address::Tcp(host, port) = &error.address else {
+        return None;
+    };
+    let fix = match Errno::from_raw(error.source.raw_os_error()?) {
+        Errno::EADDRINUSE => match overlap(config, option, &error.address) {
+            Some(remedy) => return Some(remedy),
+            None => format!(
+                "another program has port {port}, and `ss -Hltnp sport = :{port}` names it; stop that program (for systemd, \
+                 its socket unit), or choose another port here and in the advertised URL"
+            ).into(),
+        },
+        Errno::EADDRNOTAVAIL => addresses::foreign_address(config, host),
+        Errno::EACCES => {
             "use a port above 1023, or add AmbientCapabilities=CAP_NET_BIND_SERVICE to the unit".into()
         }
         _ => return None,
@@ -138,15 +114,65 @@ fn listener(config: &Config, text: &str) -> Option<Remedy> {
     Some((vec![option], Some(fix)))
 }
 
-fn tls_file(config: &Config, text: &str) -> Option<Remedy> {
+/// The remedy if another of the member's own URLs takes `address`. It is the same for both URLs.
+fn overlap(config: &Config, option: &'static str, address: &Address) -> Option<Remedy> {
+    let settings = &config.settings;
+    let all = LISTEN_OPTIONS.into_iter().flat_map(|option| {
+        let urls = settings.urls(option).iter();
+        urls.filter_map(move |url| match url.address().ok()? {
+            Address::Tcp(host, port) => Some((option, url, host, port)),
+            Address::Unix(_) => None,
+        })
+    });
+    let all = Vec::from_iter(all);
+    let own = all.iter().position(|(other_option, _, host, port)| {
+        *other_option == option && Address::Tcp(host.clone(), *port) == *address
+    })?;
+    let (_, url, host, port) = &all[own];
+    let is_wildcard = |url: &Url| matches!(url.host(), "0.0.0.0" | "::");
+    let ip = |host: &str| host.replace("localhost", "127.0.0.1");
+    let other = all
+        .iter()
+        .position(|(other_option, other, other_host, other_port)| {
+            // The client URLs may name one address with both schemes.
+            (*other_option != option || other_host != host)
+                && other_port == port
+                && (is_wildcard(url) || is_wildcard(other) || ip(other_host) == ip(host))
+        })?;
+    let (first_option, first, ..) = all[own.min(other)];
+    let (second_option, second, ..) = all[own.max(other)];
+    if first_option != second_option {
+        let [one, other] = [first_option, second_option].map(|it| settings.spelling(it));
+        let fix = format!(
+            "{one} and {other} need different ports; the usual ones are 2379 for clients, 2380 for peers and 2381 for metrics"
+        );
+        return Some((vec![first_option, second_option], Some(fix.into())));
+    }
+    let [kept, covered] = if is_wildcard(first) {
+        [first, second]
+    } else {
+        [second, first]
+    };
+    let mut urls = settings.urls(option).to_vec();
+    urls.retain(|url| url != covered);
+    let fix = settings
+        .assign(option, &etcd_platform::net::url::join(&urls))
+        .explained(format!(
+            "{kept} already includes the address of {covered}, so"
+        ));
+    Some((vec![option], Some(fix)))
+}
+
+fn tls_file(config: &Config, error: &TlsError) -> Option<Remedy> {
     let path = |option| config.settings.text(option);
     let given = TLS_FILE_OPTIONS
         .into_iter()
         .filter(|option| !path(option).is_empty());
+    let files = error.files();
     let is_named = |option: &&'static str| {
-        let ends = [':', ',', ']', '\n'];
-        ends.iter()
-            .any(|end| format!("{text}\n").contains(&format!(" {}{end}", path(option))))
+        files
+            .iter()
+            .any(|(_, file)| *file == Path::new(path(option)))
     };
     let options = Vec::from_iter(given.clone().filter(is_named));
     let file = Path::new(path(options.first()?));
@@ -247,18 +273,21 @@ fn grant_reading(file: &Path) -> Option<Vec<Fix>> {
     Some(commands)
 }
 
-fn directory(config: &Config, text: &str) -> Option<Remedy> {
+fn directory(config: &Config, failure: FileFailure) -> Option<Remedy> {
+    let file = failure.path?;
+    let contains_file = |directory: &str| !directory.is_empty() && file.starts_with(directory);
     let mut options = ["wal-dir", "data-dir"].into_iter();
-    let is_named = |path: &str| !path.is_empty() && text.contains(path);
-    let option = options.find(|option| is_named(config.settings.text(option)))?;
-    if errno(text) != Some(Errno::EACCES) {
+    let option = options.find(|option| contains_file(config.settings.text(option)))?;
+    if failure.errno != Some(Errno::EACCES) {
         return config
             .settings
             .is_explicit(option)
             .then(|| (vec![option], None));
     }
     let directory = std::path::absolute(config.settings.text(option)).ok()?;
-    let (path, user, group) = (&*directory.to_string_lossy(), user(), group(getegid()));
+    let path = &*directory.to_string_lossy();
+    let user = user();
+    let group = group(getegid());
     let owner = format!("{user}:{group}");
     let take_over = |tree: &str| {
         Fix::run(&["chown", "-RH", &owner, tree]).then(Fix::run(&["chmod", "-R", "u+rwX", tree]))
@@ -332,4 +361,97 @@ fn user() -> String {
 fn group(id: Gid) -> String {
     let found = Group::from_gid(id).ok().flatten();
     found.map_or(id.to_string(), |group| group.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::startup::DataDirError;
+    use crate::startup::bootstrap::tests::config;
+    use etcd_base::types::MemberId;
+    use etcd_core::raft::Rejected;
+
+    fn advice(flags: &[&str], error: impl Into<StartupError>) -> String {
+        let flags = Vec::from_iter(flags.iter().map(|flag| (*flag).to_owned()));
+        explain(&config(&flags), &error.into()).to_string()
+    }
+
+    fn unwritable(path: &str, errno: Errno) -> DataDirError {
+        DataDirError::Unwritable {
+            path: path.into(),
+            error: errno.into(),
+        }
+    }
+
+    fn in_use(option: &'static str, host: &str) -> ListenError {
+        let source = BindError {
+            address: Address::Tcp(host.to_owned(), 2380),
+            step: "bind",
+            source: Errno::EADDRINUSE.into(),
+        };
+        ListenError::Bind { option, source }
+    }
+
+    #[test]
+    fn a_directory_is_not_taken_for_another_whose_name_it_begins_with() {
+        let flags = ["--data-dir=/missing/etcd-data", "--wal-dir=/missing/etcd"];
+        let text = advice(&flags, unwritable("/missing/etcd-data", Errno::EACCES));
+        assert!(text.contains("set by --data-dir"), "{text}");
+        assert!(text.contains("0700 /missing/etcd-data`"), "{text}");
+    }
+
+    #[test]
+    fn the_name_of_a_directory_is_not_taken_for_the_reason() {
+        let flags = ["--data-dir=/missing/permission denied"];
+        let text = advice(&flags, unwritable("/missing/permission denied", Errno::EIO));
+        assert!(!text.contains("install -d"), "{text}");
+    }
+
+    #[test]
+    fn both_urls_that_share_a_port_get_the_same_fix() {
+        let flags = ["--listen-peer-urls=http://localhost:2380,http://127.0.0.1:2380"];
+        for host in ["localhost", "127.0.0.1"] {
+            let text = advice(&flags, in_use("listen-peer-urls", host));
+            assert!(
+                text.contains("`--listen-peer-urls=http://127.0.0.1:2380`"),
+                "{text}"
+            );
+        }
+        let flags = ["--listen-metrics-urls=http://0.0.0.0:2380"];
+        for (option, host) in [
+            ("listen-peer-urls", "localhost"),
+            ("listen-metrics-urls", "0.0.0.0"),
+        ] {
+            let text = advice(&flags, in_use(option, host));
+            let fix = "--listen-peer-urls and --listen-metrics-urls need different ports";
+            assert!(text.contains(fix), "{text}");
+        }
+        let text = advice(&[], in_use("listen-peer-urls", "localhost"));
+        assert!(text.contains("another program has port 2380"), "{text}");
+    }
+
+    #[test]
+    fn an_enrolled_host_is_never_advised_to_change_members_by_hand() {
+        for exclusion in [
+            Exclusion::Removed(MemberId(1)),
+            Exclusion::LostData(Rejected::LostData {
+                commit: 2,
+                last_index: 1,
+            }),
+            Exclusion::AheadOfLeader(Rejected::Diverged {
+                leader: 1,
+                index: 1,
+            }),
+            Exclusion::Diverged {
+                members: "1, 2".to_owned(),
+                rejoin_advice: "run etcdctl member replace".to_owned(),
+            },
+        ] {
+            let text = exclusion_of_enrolled_host(&exclusion).to_string();
+            assert!(
+                text.contains("etcd cluster") && !text.contains("etcdctl"),
+                "{text}"
+            );
+        }
+    }
 }

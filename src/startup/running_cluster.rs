@@ -5,18 +5,19 @@
 //! in etcd, the first usable response in the order of their URLs counts. The log lines are etcd's.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 use semver::Version;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use etcd_base::go::quote;
-use etcd_base::types::{ClusterId, MemberId, RestoreId};
+use etcd_base::types::{BoxError, ClusterId, MemberId, RestoreId};
 use etcd_config::COMPATIBLE_VERSION;
 use etcd_core::membership::Member;
 use etcd_peer::{RESTORE_ID, known_restore_id, question};
@@ -29,14 +30,41 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The oldest cluster version a member can join.
 const CLUSTER_VERSION_MIN: Version = Version::new(3, 0, 0);
 
+/// Why no member has described its cluster.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnknownCluster {
+    #[error("could not retrieve cluster information from the given URLs")]
+    NoResponse,
+    #[error("failed to get raft cluster member(s) from the given URLs")]
+    NoMembers,
+}
+
+/// A request that has failed, in the words of Go's client.
+#[derive(Debug, thiserror::Error)]
+#[error("Get {}: {cause}", quote(address))]
+struct QueryError {
+    address: String,
+    cause: QueryFailure,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum QueryFailure {
+    #[error("context deadline exceeded (Client.Timeout exceeded while awaiting headers)")]
+    Timeout,
+    #[error(transparent)]
+    Transport(io::Error),
+    #[error("unexpected response with status {0}: {1}")]
+    Body(StatusCode, serde_json::Error),
+}
+
 /// A cluster as described by one of its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RunningCluster {
-    pub(crate) id: ClusterId,
+pub(super) struct RunningCluster {
+    pub(super) id: ClusterId,
     /// The members, sorted by ID.
-    pub(crate) members: Vec<Member>,
+    pub(super) members: Vec<Member>,
     /// The snapshot from which it was restored. `None`: its members do not know.
-    pub(crate) restore_id: Option<RestoreId>,
+    pub(super) restore_id: Option<RestoreId>,
     /// Members that have run, as any of those that responded knows.
     published: BTreeSet<MemberId>,
 }
@@ -68,12 +96,12 @@ impl std::fmt::Display for RunningCluster {
 ///
 /// A member that lags behind may not know yet which members have run, and etcd does not know the
 /// restore ID. Those that respond soon after the first one are therefore considered as well.
-pub(crate) async fn ask_members(
+pub(super) async fn ask_members(
     http: &HttpClient,
     urls: &[Url],
     limit: Duration,
     is_joining: bool,
-) -> Result<RunningCluster, String> {
+) -> Result<RunningCluster, UnknownCluster> {
     let timed_out = &CancellationToken::new();
     let asked = urls.iter().map(|url| async move {
         let response = get::<Vec<Member>>(http, url, "/members", limit);
@@ -101,7 +129,7 @@ pub(crate) async fn ask_members(
             Ok(response) => response,
             Err(error) => {
                 if is_joining && found.is_none() {
-                    tracing::warn!(address, error, "failed to get cluster response");
+                    tracing::warn!(address, %error, "failed to get cluster response");
                 }
                 continue;
             }
@@ -113,7 +141,7 @@ pub(crate) async fn ask_members(
             continue;
         };
         if found.is_none() && members.is_empty() {
-            return Err("failed to get raft cluster member(s) from the given URLs".to_owned());
+            return Err(UnknownCluster::NoMembers);
         }
         members.sort_by_key(|member| member.id);
         let published = members.iter().filter(|member| member.is_published());
@@ -131,8 +159,7 @@ pub(crate) async fn ask_members(
             }
         }
     }
-    let mut found =
-        found.ok_or("could not retrieve cluster information from the given URLs".to_owned())?;
+    let mut found = found.ok_or(UnknownCluster::NoResponse)?;
     if !restore_ids.is_empty() {
         found.restore_id = {
             let known = restore_ids.into_iter().flatten();
@@ -154,14 +181,14 @@ struct Versions {
 impl RunningCluster {
     /// Whether this member has voted, or acknowledged entries, so that it must not start without
     /// its data. A learner never has.
-    pub(crate) fn has_participated(&self, id: MemberId) -> bool {
+    pub(super) fn has_participated(&self, id: MemberId) -> bool {
         let member = self.members.iter().find(|member| member.id == id.0);
         member.is_some_and(|member| !member.is_learner) && self.published.contains(&id)
     }
 
     /// Whether a member of this version may join: at least one member must report a compatible
     /// cluster version, and none an incompatible one.
-    pub(crate) async fn accepts_this_version(
+    pub(super) async fn accepts_this_version(
         &self,
         own: MemberId,
         http: &HttpClient,
@@ -251,44 +278,40 @@ async fn ask_member<T: DeserializeOwned>(
     limit: Duration,
 ) -> Option<T> {
     for text in &member.peer_urls {
-        let response = match Url::parse(text) {
-            Ok(url) => get(http, &url, path, limit).await,
-            Err(error) => Err(error),
+        let error: BoxError = match Url::parse(text) {
+            Ok(url) => match get(http, &url, path, limit).await {
+                Ok((_, response)) => return Some(response),
+                Err(error) => error.into(),
+            },
+            Err(error) => error.into(),
         };
-        match response {
-            Ok((_, response)) => return Some(response),
-            Err(error) => tracing::warn!(
-                address = format!("{text}{path}"),
-                "remote-member-id" = %MemberId(member.id),
-                error,
-                "failed to reach the peer URL"
-            ),
-        }
+        tracing::warn!(
+            address = format!("{text}{path}"),
+            "remote-member-id" = %MemberId(member.id),
+            %error,
+            "failed to reach the peer URL"
+        );
     }
     None
 }
 
-/// Headers and JSON body of a response. Errors have the text of Go's client.
+/// Headers and JSON body of a response.
 async fn get<T: DeserializeOwned>(
     http: &HttpClient,
     url: &Url,
     path: &'static str,
     limit: Duration,
-) -> Result<(HeaderMap, T), String> {
-    let failed = |reason: &dyn std::fmt::Display| {
-        let address = quote(format!("{url}{path}"));
-        format!("Get {address}: {reason}")
+) -> Result<(HeaderMap, T), QueryError> {
+    let failed = |cause| QueryError {
+        address: format!("{url}{path}"),
+        cause,
     };
     let response = http.ask(url, question(path), RESPONSE_BYTES_MAX);
-    let response = tokio::time::timeout(limit, response).await.map_err(|_| {
-        failed(&"context deadline exceeded (Client.Timeout exceeded while awaiting headers)")
-    })?;
-    let (head, body) = response.map_err(|error| failed(&error))?.into_parts();
-    let body = serde_json::from_slice(&body).map_err(|error| {
-        let status = head.status;
-        failed(&format!(
-            "unexpected response with status {status}: {error}"
-        ))
-    })?;
+    let response = tokio::time::timeout(limit, response).await;
+    let response = response.map_err(|_| failed(QueryFailure::Timeout))?;
+    let response = response.map_err(|error| failed(QueryFailure::Transport(error)))?;
+    let (head, body) = response.into_parts();
+    let body = serde_json::from_slice(&body);
+    let body = body.map_err(|error| failed(QueryFailure::Body(head.status, error)))?;
     Ok((head.headers, body))
 }

@@ -1,4 +1,4 @@
-//! The witness's object store client, and its part of the status line and the metrics.
+//! The client for the object store that holds the witness.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,14 +10,10 @@ use tokio::sync::Mutex;
 
 use etcd_archive::storage::ConditionalBucket;
 use etcd_config::Config;
-use etcd_member::node::{
-    NodeHandle, ObjectVersion, WitnessSettings, WitnessState, WitnessStore, witness_timeout,
-};
+use etcd_member::node::{ObjectVersion, WitnessSettings, WitnessStore, witness_timeout};
 use etcd_pki::{PkiStore, names};
-use etcd_platform::metrics::Metrics;
-use etcd_platform::systemd::{Finding, Urgency};
 
-pub(crate) fn settings(config: &Config) -> WitnessSettings {
+pub(super) fn settings(config: &Config) -> WitnessSettings {
     let shared = || PkiStore::below(&etcd_config::host_root()).path(names::WITNESS_CREDENTIALS);
     let client = StoreClient {
         credentials: config
@@ -104,50 +100,4 @@ impl WitnessStore for StoreClient {
             .put(name, content, replaced)
             .await
     }
-}
-
-pub(crate) fn label(state: WitnessState) -> &'static str {
-    match state.health {
-        _ if state.is_single_copy => "SINGLE COPY",
-        Some(Ok(())) => "witness ok",
-        Some(Err(_)) => "witness UNAVAILABLE",
-        None => "witness unknown",
-    }
-}
-
-/// Why the witness does not help this member.
-pub(crate) fn finding(node: &NodeHandle) -> Option<Finding> {
-    let state = node.witness()?;
-    let text = match (state.health, state.rejected) {
-        (Some(Err(error)), _) => format!("the witness is unavailable: {error}"),
-        (_, Some(reason)) => {
-            format!("{reason}: start the other member, or repair the network to it")
-        }
-        _ => return None,
-    };
-    Some(Finding {
-        urgency: Urgency::Misdirected,
-        text,
-    })
-}
-
-pub(crate) fn gather(node: &NodeHandle, metrics: &Metrics) {
-    let states = node.witness().map(|state| {
-        [
-            Some(if state.health == Some(Ok(())) {
-                "available"
-            } else {
-                "unavailable"
-            }),
-            state.is_single_copy.then_some("single_copy"),
-            state.rejected.map(|_| "vote_rejected"),
-        ]
-    });
-    metrics.witness_state.set_ones(
-        states
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|it| vec![it.to_owned()]),
-    );
 }
