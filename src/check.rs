@@ -32,10 +32,11 @@ use credentials::Credentials;
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_base::threads::cannot_start;
-use etcd_config::diagnostics::{ProblemKind, pitfalls, protection, quota};
-use etcd_config::{self as config, Check, Config, Diagnostic, Done, Problem, Unit};
+use etcd_config::diagnostics::{pitfalls, protection, quota};
+use etcd_config::{self as config, Check, Config, Done, Unit};
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::{Forcing, has_begun};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::logging::{self, AuditOutput, Level, Line, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{self, Bucket};
@@ -53,7 +54,7 @@ pub(crate) fn run(mut check: Check) -> Done {
     let mut found = Vec::from_iter(check.unit.as_ref().and_then(load_problem));
     found.extend(check.unit.iter().flat_map(Unit::missing_paths));
     // The settings of a unit that does not load mean nothing.
-    let is_loadable = !found.iter().any(|it| it.is_error);
+    let is_loadable = !found.iter().any(|it| it.is_critical());
     if let Some(config) = check.config.take().filter(|_| is_loadable) {
         if let Some(unit) = check.unit.as_ref().filter(|_| check.is_hardened) {
             let outputs = sockets_and_logs(&config);
@@ -197,7 +198,7 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Diagnostic>, Option<Membe
     );
     let summary = summary.unwrap_or_else(|error| {
         let text = format!("the settings are not compared with the stored membership: {error}");
-        found.push(Diagnostic::warning(text));
+        found.push(Diagnostic::warning(Code::NotChecked, text));
         None
     });
     let stored = summary.as_ref().map(|it| (it.member_id, &it.membership));
@@ -339,7 +340,7 @@ async fn startup_errors(
         .problems(&peers)
         .await;
     // After an error, these would be its consequences.
-    if found.is_empty() && !of_peers.iter().any(|problem| problem.is_error) {
+    if found.is_empty() && !of_peers.iter().any(|problem| problem.is_critical()) {
         of_peers.extend(
             addresses::problems(
                 &config,
@@ -353,7 +354,10 @@ async fn startup_errors(
             of_peers.extend(diagnosis::diagnose(&config, &http, state, false).await);
         }
     }
-    of_peers.extend(forcing.map(|(text, fix)| Diagnostic::warning(text).with_fix(fix)));
+    of_peers.extend(
+        forcing
+            .map(|(text, fix)| Diagnostic::warning(Code::IneffectiveSetting, text).with_fix(fix)),
+    );
     (found, of_peers)
 }
 
@@ -405,11 +409,11 @@ fn become_user(unit: &Unit) -> Result<(), Diagnostic> {
     // sandbox.
     if unit.has_dynamic_user && !is_static {
         let text = "files, ports and data are not checked: the unit has DynamicUser=yes";
-        return Err(Diagnostic::warning(text.to_owned()));
+        return Err(Diagnostic::warning(Code::NotChecked, text.to_owned()));
     }
     let missing = |what: &str, name: &str| {
         let text = format!("the unit's {what} {name} does not exist");
-        Diagnostic::error(text)
+        Diagnostic::critical(Code::UnitUnfit, text)
             .with_fix("create it with systemd-sysusers, or set a different one in a drop-in")
     };
     let known = known.ok().flatten().ok_or_else(|| missing("user", user))?;
@@ -438,10 +442,13 @@ fn become_user(unit: &Unit) -> Result<(), Diagnostic> {
         setuid(known.uid)
     };
     change(gid).map_err(|_| {
-        Diagnostic::warning(format!(
-            "files, ports and data are not checked: only root can check them as {}",
-            known.name
-        ))
+        Diagnostic::warning(
+            Code::NotChecked,
+            format!(
+                "files, ports and data are not checked: only root can check them as {}",
+                known.name
+            ),
+        )
         .with_fix("run it as root")
     })
 }
@@ -482,7 +489,11 @@ fn in_sandbox(unit: &Unit, config: &Config) -> Vec<Result<(), StartupError>> {
             path.display()
         );
         let option = (*path == member.data_dir).then_some("data-dir");
-        Refusal::lasting(Diagnostic::error(text).about(&config.settings, option.as_slice())).into()
+        Refusal::lasting(
+            Diagnostic::critical(Code::UnitUnfit, text)
+                .about(config.settings.subject(option.as_slice())),
+        )
+        .into()
     });
     read_only.into_iter().chain(hidden).map(Err).collect()
 }
@@ -490,7 +501,7 @@ fn in_sandbox(unit: &Unit, config: &Config) -> Vec<Result<(), StartupError>> {
 fn check_log(config: &Config) -> Result<(), StartupError> {
     log::open(config, logging::probe).map_err(|error| {
         let rejected = config::log_rejected(&config.settings, error);
-        Refusal::transient(Diagnostic::error(rejected.status)).into()
+        Refusal::transient(Diagnostic::critical(Code::StartFailed, rejected.status)).into()
     })
 }
 
@@ -509,7 +520,7 @@ fn check_audit(check: &Check, config: &Config) -> Result<(), StartupError> {
                 "--audit-log: the unit cannot write {}: move it to /var/log/etcd, or add ReadWritePaths= to the unit",
                 path.display()
             );
-            return Err(Refusal::lasting(Diagnostic::error(text)).into());
+            return Err(Refusal::lasting(Diagnostic::critical(Code::UnitUnfit, text)).into());
         }
         let is_missing = |made: &std::path::PathBuf| path.parent() == Some(made) && !made.exists();
         // systemd creates it before the first start.
@@ -595,11 +606,11 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
     };
     let is_error =
         is_empty && check.is_data_dir_known && may_have_keys(&RealDisk, &running.resolve(open_wal));
-    let problem = Diagnostic::of_kind(ProblemKind::AbandonedData, text, fix);
+    let problem = Diagnostic::warning(Code::AbandonedData, text).with_fix(fix);
     Some(
         problem
-            .about(&config.settings, &[option])
-            .error_if(is_error),
+            .about(config.settings.subject(&[option]))
+            .critical_if(is_error),
     )
 }
 
@@ -689,5 +700,5 @@ fn warning(line: &str) -> Option<Diagnostic> {
             warning.with(key.clone(), value)
         },
     );
-    Some(Problem::of_line(&warning).into())
+    Some(Diagnostic::of_line(Code::IneffectiveSetting, &warning))
 }

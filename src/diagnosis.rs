@@ -20,8 +20,9 @@ mod tests;
 use futures_util::future::join_all;
 
 use etcd_base::disk::RealDisk;
-use etcd_config::{Config, Diagnostic};
+use etcd_config::Config;
 use etcd_datadir::migration::may_have_client_data;
+use etcd_platform::diagnostic::Diagnostic;
 use etcd_platform::net::HttpClient;
 use rules::Situation;
 pub(crate) use state::{LeaderHistory, MemberState};

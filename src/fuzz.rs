@@ -337,7 +337,7 @@ pub fn configuration(input: &[u8]) {
         read_file: &|_: &Path| Ok(text.clone().into_bytes()),
         list_directory: &|_| Vec::new(),
         host_name: &|| "host".to_owned(),
-        default_host: &|| Err("none".to_owned()),
+        default_host: &|| None,
     };
     match source {
         0 => sources.words = words(&["etcd", "--config-file=file"]),

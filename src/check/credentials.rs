@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::hardened_check::is_in_sandbox;
-use etcd_config::{Config, Diagnostic, Unit};
+use etcd_config::{Config, Unit};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 
 /// Copies in memory, which stay readable after the switch to the unit's user.
 #[derive(Default)]
@@ -73,16 +74,25 @@ fn unavailable(path: &Path, sources: &[PathBuf]) -> Diagnostic {
     let shown = path.display();
     let is_missing = |it: &PathBuf| it != path && matches!(on_host(it).try_exists(), Ok(false));
     match sources.last() {
-        None => Diagnostic::error(format!("the unit declares no credential for {shown}"))
-            .with_fix("correct the path, or add LoadCredential= to the unit"),
-        Some(source) if sources.iter().all(is_missing) => Diagnostic::error(format!(
-            "{}, the source of {shown}, does not exist",
-            source.display()
-        ))
+        None => Diagnostic::critical(
+            Code::UnitUnfit,
+            format!("the unit declares no credential for {shown}"),
+        )
+        .with_fix("correct the path, or add LoadCredential= to the unit"),
+        Some(source) if sources.iter().all(is_missing) => Diagnostic::critical(
+            Code::UnitUnfit,
+            format!(
+                "{}, the source of {shown}, does not exist",
+                source.display()
+            ),
+        )
         .with_fix("put the file there, or correct LoadCredential= in the unit"),
-        Some(_) => Diagnostic::warning(format!(
-            "files, ports and data are not checked: the credential {shown} can only be read as root, or while the unit runs"
-        )),
+        Some(_) => Diagnostic::warning(
+            Code::NotChecked,
+            format!(
+                "files, ports and data are not checked: the credential {shown} can only be read as root, or while the unit runs"
+            ),
+        ),
     }
 }
 

@@ -10,7 +10,8 @@ use std::{env, io};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-use etcd_config::{Config, Diagnostic, Done, EXIT_CONFIG, EXIT_FAILURE, Unit};
+use etcd_config::{Config, Done, EXIT_CONFIG, EXIT_FAILURE, Unit};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::logging::AuditOutput;
 
 /// Set in the transient unit.
@@ -87,7 +88,13 @@ pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) ->
             "move it, or add {setting}no with systemctl edit {}",
             unit.stem
         );
-        Some(Diagnostic::error(format!("{setting} hides {}", path.display())).with_fix(fix))
+        Some(
+            Diagnostic::critical(
+                Code::UnitUnfit,
+                format!("{setting} hides {}", path.display()),
+            )
+            .with_fix(fix),
+        )
     };
     paths.into_iter().filter_map(problem).collect()
 }
@@ -118,7 +125,11 @@ pub(super) fn read_only_paths(
         unit.stem
     );
     let problem = |path: &PathBuf| {
-        Diagnostic::error(format!("{} would be read-only", path.display())).with_fix(fix.as_str())
+        Diagnostic::critical(
+            Code::UnitUnfit,
+            format!("{} would be read-only", path.display()),
+        )
+        .with_fix(fix.as_str())
     };
     existing.iter().filter(is_read_only).map(problem).collect()
 }

@@ -13,14 +13,15 @@ use etcd_base::disk::{RealDisk, capacity};
 use etcd_base::go::HumanBytes;
 use etcd_config::replacement::Installation;
 use etcd_config::table::OPTIONS;
-use etcd_config::{Config, Diagnostic, Fix, SETTINGS_FILE, Unit, shell_word};
+use etcd_config::{Config, SETTINGS_FILE, Unit};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, shell_command, shell_word};
 use etcd_storage::{store, wal};
 
 /// The first only says where the others come from. The second must apply to one start alone.
 const NOT_COMPARED: [&str; 2] = ["config-file", "force-new-cluster"];
 
 fn error(text: impl Into<String>, fix: impl Into<Fix>) -> Diagnostic {
-    Diagnostic::error(text).with_fix(fix)
+    Diagnostic::critical(Code::MoveBlocked, text).with_fix(fix)
 }
 
 fn word(path: &Path) -> String {
@@ -44,7 +45,7 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
     };
     let current = match Installation::current(Path::new("/")).config_of_process(running.pid) {
         Ok(current) => current,
-        Err(reason) => return vec![Diagnostic::error(reason)],
+        Err(reason) => return vec![Diagnostic::critical(Code::MoveBlocked, reason.to_string())],
     };
     let mut problems = Vec::new();
     let rows = current.settings.rows().iter().zip(config.settings.rows());
@@ -150,13 +151,18 @@ pub(super) fn access_problems(config: &Config, user: &str) -> Vec<Diagnostic> {
             .is_err()
         {
             problems.push(
-                Diagnostic::warning(format!(
-                    "{} must belong to the user {user}",
-                    directory.display()
-                ))
-                .with_fix(format!(
-                    "after you have stopped the member, run chown -R {user}: {}",
-                    word(&directory.join(""))
+                Diagnostic::warning(
+                    Code::MoveBlocked,
+                    format!("{} must belong to the user {user}", directory.display()),
+                )
+                .with_fix(Fix::citing(
+                    "after you have stopped the member, run {}",
+                    &[&[
+                        "chown",
+                        "-R",
+                        &format!("{user}:"),
+                        &directory.join("").to_string_lossy(),
+                    ]],
                 )),
             );
         }
@@ -185,7 +191,18 @@ pub(super) fn data_dir_problem(
     } else if let Err(reason) = access(new, AccessFlags::W_OK | AccessFlags::X_OK) {
         (
             format!("the member cannot write to {shown}: {}", reason.desc()),
-            format!("run install -d -o {} -m 0700 {}", unit.user, word(new)),
+            format!(
+                "run {}",
+                shell_command(&[
+                    "install",
+                    "-d",
+                    "-o",
+                    &unit.user,
+                    "-m",
+                    "0700",
+                    &new.to_string_lossy()
+                ])
+            ),
         )
     } else if unit.hides(new) || unit.discards(new).is_some() {
         (

@@ -11,7 +11,8 @@ use std::process::Command;
 use procfs::process::{FDTarget, Process};
 
 use crate::startup::sockets::CLIENT_SOCKET_NAME;
-use etcd_config::{Diagnostic, Fix, Unit};
+use etcd_config::Unit;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 
 /// Empty if the unit is stopped, or systemd does not run.
 #[derive(Default)]
@@ -92,11 +93,12 @@ pub(super) fn load_problem(unit: &Unit) -> Option<Diagnostic> {
     let state = show(&service, "LoadState");
     let error = |reason: &str, fix: &str| {
         let text = format!("systemd cannot load {service}: {reason}");
-        Diagnostic::error(text).with_fix(format!("{fix}, then run systemctl daemon-reload"))
+        Diagnostic::critical(Code::UnitUnfit, text)
+            .with_fix(format!("{fix}, then run systemctl daemon-reload"))
     };
     if let Some((reason, fix)) = unit.load_error() {
         // No restart depends on a unit that systemd does not manage, as while an image is built.
-        return Some(error(reason, fix).error_if(!matches!(&*state, "" | "not-found")));
+        return Some(error(reason, fix).critical_if(!matches!(&*state, "" | "not-found")));
     }
     let has_failed = matches!(&*state, "bad-setting" | "error" | "masked");
     // For a unit that has failed to load, NeedDaemonReload does not say whether its files have
@@ -108,9 +110,11 @@ pub(super) fn load_problem(unit: &Unit) -> Option<Diagnostic> {
     };
     // The state is that of the previous files, and a script may reload after the check.
     if is_outdated {
-        return Some(Diagnostic::warning(format!(
-                "the files of {service} have changed, but a restart would still use the previous ones"
-            )).with_fix(Fix::run(&["systemctl", "daemon-reload"]).remarking("then check again")));
+        let text = format!(
+            "the files of {service} have changed, but a restart would still use the previous ones"
+        );
+        let fix = Fix::run(&["systemctl", "daemon-reload"]).remarking("then check again");
+        return Some(Diagnostic::warning(Code::UnitUnfit, text).with_fix(fix));
     }
     has_failed.then(|| {
         let fix = format!("correct what systemd-analyze verify {service} reports");

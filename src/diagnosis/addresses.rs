@@ -8,8 +8,9 @@ use super::joining;
 use super::peers::DIAGNOSIS_TIMEOUT;
 use super::state::{LeaderHistory, MemberState};
 use etcd_base::disk::RealDisk;
-use etcd_config::{Config, Diagnostic, Fix, InitialCluster};
+use etcd_config::{Config, InitialCluster};
 use etcd_datadir::migration::summarize;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::net::{Url, dial, url};
 
 const PEER_OPTIONS: [&str; 2] = ["initial-advertise-peer-urls", "listen-peer-urls"];
@@ -161,9 +162,9 @@ pub(crate) fn copied_settings(config: &Config) -> Option<Diagnostic> {
         ));
     }
     Some(
-        Diagnostic::warning(text)
+        Diagnostic::warning(Code::WrongAddress, text)
             .with_fix(fix)
-            .about(settings, &[PEER_OPTIONS[0]]),
+            .about(settings.subject(&[PEER_OPTIONS[0]])),
     )
 }
 
@@ -180,7 +181,7 @@ pub(crate) async fn problems(
     if let Some(problem) = copied_settings(config) {
         return vec![problem];
     }
-    let mut problems = Vec::new();
+    let mut problems: Vec<Diagnostic> = Vec::new();
     let dialed = dialed_urls(config, state);
     let has_worked = state.is_some_and(|it| it.history == LeaderHistory::HadLeader);
     for url in &dialed {
@@ -190,9 +191,11 @@ pub(crate) async fn problems(
     // One URL is enough. A name or another address may lead to a proxy, or to this host by NAT.
     let is_unreachable =
         state.is_some() && problems.len() == dialed.len() && dialed.iter().all(is_local);
-    problems
-        .iter_mut()
-        .for_each(|it| it.is_error = is_unreachable);
+    let mut problems = Vec::from_iter(
+        problems
+            .into_iter()
+            .map(|it| it.critical_if(is_unreachable)),
+    );
     let options @ [advertise, _] = CLIENT_OPTIONS;
     let own = state.and_then(|it| it.membership.member(it.member_id));
     let urls = config.settings.urls(advertise).iter();
@@ -221,7 +224,7 @@ pub(crate) fn unverified_client_url(config: &Config, state: &MemberState) -> Opt
         );
         let fix = settings.assign(option, &stored.join(","));
         let fix = fix.only("unless the change is intended");
-        Diagnostic::warning(text).with_fix(fix).about(settings, &[option])
+        Diagnostic::warning(Code::WrongAddress, text).with_fix(fix).about(settings.subject(&[option]))
     })
 }
 
@@ -245,7 +248,7 @@ fn left_behind(config: &Config, url: &Url) -> Option<Diagnostic> {
     (config.is_enrolled() && is_gone).then(|| {
         let text =
             format!("the other members connect to {url}, but this host no longer has that address");
-        Diagnostic::warning(text).with_fix(move_enrolled(listener.host()))
+        Diagnostic::warning(Code::WrongAddress, text).with_fix(move_enrolled(listener.host()))
     })
 }
 
@@ -325,11 +328,12 @@ async fn unserved(
         "nothing serves {url}{origin}, because --{listen} is {}",
         url::join(listening)
     );
-    let problem = Diagnostic::warning(text).with_fix(fix.then(settings.restart()));
+    let problem =
+        Diagnostic::warning(Code::WrongAddress, text).with_fix(fix.then(settings.restart()));
     Some(
         problem
-            .about(settings, &[advertise, listen])
-            .error_if(is_right && is_local(url)),
+            .about(settings.subject(&[advertise, listen]))
+            .critical_if(is_right && is_local(url)),
     )
 }
 

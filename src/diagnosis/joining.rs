@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::host::is_local;
-use etcd_config::{Config, Fix, InitialCluster, member_command};
+use etcd_config::{Config, InitialCluster, member_command};
 use etcd_core::membership::Member;
+use etcd_platform::diagnostic::Fix;
 use etcd_platform::net::{Url, url};
 
 /// The entry that the cluster keeps for this member, if no process has used it yet.

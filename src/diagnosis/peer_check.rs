@@ -21,10 +21,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use etcd_base::types::MemberId;
-use etcd_config::diagnostics::{Pitfall, ProblemKind};
-use etcd_config::{Config, Diagnostic};
+use etcd_config::Config;
 use etcd_core::membership::Membership;
 use etcd_http::listener::verify_client_address;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::{ConnectErrorKind, HttpClient, HttpOptions, Stream, Url};
 use etcd_platform::tls::{self, CertificateDer};
 
@@ -52,7 +52,9 @@ pub(crate) fn peer_urls(own: MemberId, membership: &Membership) -> Vec<Url> {
 }
 
 fn rejection(is_certain: bool, text: String, fix: &str) -> Diagnostic {
-    Diagnostic::of_kind(ProblemKind::Pitfall(Pitfall::PeerRejected), text, fix).error_if(is_certain)
+    Diagnostic::warning(Code::PeerRejected, text)
+        .with_fix(fix)
+        .critical_if(is_certain)
 }
 
 impl PeerCheck {

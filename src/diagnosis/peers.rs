@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use etcd_base::types::ClusterId;
-use etcd_config::Diagnostic;
 use etcd_core::membership::Member;
 use etcd_peer::question;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::{ConnectError, ConnectErrorKind, HttpClient, Url};
 
 /// How long the diagnosis waits for a member. It asks all members at the same time.
@@ -96,6 +96,6 @@ impl Peer {
                 ),
             },
         };
-        Some(Diagnostic::warning(text).with_fix(fix))
+        Some(Diagnostic::warning(Code::PeerUnreachable, text).with_fix(fix))
     }
 }

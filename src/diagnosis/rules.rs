@@ -7,20 +7,12 @@ use super::joining::{self, initial_cluster, name_of};
 use super::peers::{Peer, Response};
 use super::state::{LeaderHistory, MemberState};
 use etcd_base::types::{ClusterId, MemberId};
-use etcd_config::diagnostics::ProblemKind;
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::{Config, Diagnostic, Fix, InitialCluster, member_command};
+use etcd_config::{Config, InitialCluster, member_command};
 use etcd_core::membership::{Member, cluster_id};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::net::ConnectErrorKind;
-use etcd_platform::systemd::Urgency;
 
-/// The options that select the other members of a new cluster.
-const MEMBER_OPTIONS: [&str; 4] = [
-    "initial-cluster",
-    "discovery",
-    "discovery-srv",
-    "discovery-token",
-];
 /// Contradictions of these options follow from being in the wrong cluster.
 const CONSEQUENCES: [&str; 2] = ["initial-advertise-peer-urls", "initial-cluster-token"];
 const THEN_CHECK: &str = "then etcd config check --unit shows the next step";
@@ -44,7 +36,7 @@ impl<'a> Situation<'a> {
         let found = Expected::of(config).diagnose(&state.identity(), &state.membership);
         let (mut unknown, other_contradictions): (Vec<_>, _) = found
             .into_iter()
-            .partition(|problem| MEMBER_OPTIONS.contains(&problem.kind.label()));
+            .partition(|problem| problem.code == Code::WrongCluster);
         Self {
             config,
             state,
@@ -92,7 +84,13 @@ impl<'a> Situation<'a> {
             .removed(peers)
             .or_else(|| self.wrong_cluster(peers, has_keys));
         if cause.is_some() || self.is_alone_by_mistake() {
-            others.retain(|problem| !CONSEQUENCES.contains(&problem.kind.label()));
+            others.retain(|problem| {
+                !problem
+                    .subject
+                    .options()
+                    .iter()
+                    .any(|it| CONSEQUENCES.contains(it))
+            });
         }
         let mut problems = Vec::from_iter(cause.clone().or_else(|| self.unknown_members.clone()));
         problems.extend(others);
@@ -104,7 +102,7 @@ impl<'a> Situation<'a> {
                 .filter(|peer| is_joining || self.is_stored(&peer.member));
             problems.extend(awaited.filter_map(|peer| self.peer_problem(peer)));
         }
-        problems.sort_by_key(|problem| problem.kind == ProblemKind::Setting);
+        problems.sort_by_key(|problem| !problem.code.is_contradiction());
         problems
     }
 
@@ -126,7 +124,7 @@ impl<'a> Situation<'a> {
                 joining::rejoin(&self.config.member.member_dir())
             };
             let text = "the cluster does not list this member: it was removed, or the others have lost their data";
-            Diagnostic::error(text).with_fix(fix.explained("if the others have lost their keys, keep this member's data, which may be the only copy;").only("only if the other members still have the keys"))
+            Diagnostic::critical(Code::MemberRemoved, text).with_fix(fix.explained("if the others have lost their keys, keep this member's data, which may be the only copy;").only("only if the other members still have the keys"))
         })
     }
 
@@ -301,11 +299,16 @@ impl<'a> Situation<'a> {
             let text = format!(
                 "the member that was added at {urls} refuses connections, and has never joined"
             );
-            let fix = format!(
-                "start it or, if it is not wanted and the cluster has a leader, run etcdctl member remove {:x}",
-                peer.member.id
+            let fix = Fix::citing(
+                "start it or, if it is not wanted and the cluster has a leader, run {}",
+                &[&[
+                    "etcdctl",
+                    "member",
+                    "remove",
+                    &format!("{:x}", peer.member.id),
+                ]],
             );
-            return Some(Diagnostic::warning(text).with_fix(fix));
+            return Some(Diagnostic::warning(Code::MemberUnstarted, text).with_fix(fix));
         }
         let Some(listed) = listed.filter(|_| !is_handshake) else {
             return Some(problem);
@@ -363,7 +366,7 @@ impl<'a> Situation<'a> {
                 ),
             ),
         };
-        Diagnostic::warning(text).with_fix(fix)
+        Diagnostic::warning(Code::ForeignPeer, text).with_fix(fix)
     }
 
     /// Why a cluster with these members has another ID.
@@ -432,12 +435,9 @@ impl<'a> Situation<'a> {
     }
 
     fn contradiction(&self, text: String, fix: impl Into<Fix>) -> Diagnostic {
-        let option = "initial-cluster";
-        let kind = ProblemKind::Contradiction {
-            option,
-            urgency: Urgency::Misdirected,
-        };
-        Diagnostic::of_kind(kind, text, fix).about(&self.config.settings, &[option])
+        Diagnostic::warning(Code::WrongCluster, text)
+            .about(self.config.settings.subject(&["initial-cluster"]))
+            .with_fix(fix)
     }
 }
 

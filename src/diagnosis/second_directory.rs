@@ -8,9 +8,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use etcd_base::disk::RealDisk;
-use etcd_config::diagnostics::{Pitfall, ProblemKind};
-use etcd_config::{Config, Diagnostic, host_root};
+use etcd_config::{Config, host_root};
 use etcd_datadir::migration::summarize;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_storage::store::database_path;
 use etcd_storage::wal;
 
@@ -60,11 +60,7 @@ impl SecondDirectory {
         Some(Self {
             member_dir: other,
             contents,
-            problem: Diagnostic::of_kind(
-                ProblemKind::Pitfall(Pitfall::SecondDataDirectory),
-                text,
-                fix,
-            ),
+            problem: Diagnostic::warning(Code::SecondDataDirectory, text).with_fix(fix),
         })
     }
 }

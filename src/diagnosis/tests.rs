@@ -15,8 +15,9 @@ use super::{LeaderHistory, MemberState, joining};
 use crate::startup::bootstrap::tests::config;
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::{Config, Diagnostic, InitialCluster};
+use etcd_config::{Config, InitialCluster};
 use etcd_core::membership::{Member, cluster_id};
+use etcd_platform::diagnostic::Diagnostic;
 use etcd_platform::net::{ConnectError, ConnectErrorKind};
 
 const LIST: &str = "n0=http://h0:2380,n1=http://h1:2380,n2=http://h2:2380";

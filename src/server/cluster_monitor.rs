@@ -10,9 +10,10 @@ use super::drills;
 use super::problems::{ProblemSource, Problems};
 use crate::diagnosis::{self, LeaderHistory, MemberState, addresses};
 use etcd_base::types::MemberId;
-use etcd_config::{Config, Diagnostic};
+use etcd_config::Config;
 use etcd_core::membership::Member;
 use etcd_member::node::NodeHandle;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::{ConnectErrorKind, HttpClient};
 
 /// How often the member's state is compared with that of the last diagnosis.
@@ -114,9 +115,10 @@ fn rejected_by(node: &NodeHandle, id: MemberId) -> Option<Diagnostic> {
         .filter(|error| error.kind == ConnectErrorKind::Other)?;
     let name = node.view().membership.member(id)?.name.clone();
     Some(
-        Diagnostic::warning(format!(
-            "this member has no Raft connection to {name}: {error}"
-        ))
+        Diagnostic::warning(
+            Code::PeerUnreachable,
+            format!("this member has no Raft connection to {name}: {error}"),
+        )
         .with_fix(format!(
             "check the status and the journal of etcd on {name}"
         )),

@@ -15,6 +15,7 @@ use etcd_base::disk::{self, RealDisk};
 use etcd_config::Config;
 use etcd_core::membership::{Downgrade, Membership};
 use etcd_datadir::migration::{self, ExportError};
+use etcd_platform::diagnostic::shell_command;
 use etcd_platform::systemd::Notifier;
 use etcd_storage::{bbolt, store};
 
@@ -115,13 +116,15 @@ fn write(config: &Config, target: &Version, notifier: &Notifier) -> Result<(), C
     let member = &config.member;
     let written = migration::write(&member.member_dir(), &member.wal_dir(), target);
     let written = written.map_err(|error| {
-        let mut fix = format!(
-            "etcdutl migrate --data-dir {} --to={text}",
-            member.data_dir.display()
-        );
-        if let Some(wal_dir) = &member.dedicated_wal_dir {
-            fix = format!("{fix} --wal-dir {}", wal_dir.display());
-        }
+        let data_dir = member.data_dir.to_string_lossy();
+        let wal_dir = member
+            .dedicated_wal_dir
+            .as_deref()
+            .map(Path::to_string_lossy);
+        let to = format!("--to={text}");
+        let mut words = vec!["etcdutl", "migrate", "--data-dir", &data_dir, &to];
+        words.extend(wal_dir.iter().flat_map(|path| ["--wal-dir", path]));
+        let fix = shell_command(&words);
         tracing::warn!(version = text, %error, fix, "failed to convert the data for the downgrade");
         ConversionError::Write {
             version: text.clone(),

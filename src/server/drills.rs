@@ -7,10 +7,11 @@ use futures_util::future::join_all;
 use crate::diagnosis::MemberState;
 use crate::diagnosis::peers::DIAGNOSIS_TIMEOUT;
 use etcd_base::types::MemberId;
-use etcd_config::{Config, Diagnostic};
+use etcd_config::Config;
 use etcd_core::membership::Member;
 use etcd_peer::question;
 use etcd_pki::names;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_platform::{metrics, tls};
 
@@ -33,9 +34,10 @@ pub(super) async fn diagnose(config: &Config, state: &mut MemberState) -> Vec<Di
         gauge.with(&[&id.to_string()]).set(1);
         state.unconnected.retain(|other| *other != id);
         problems.push(
-            Diagnostic::warning(format!(
-                "the standby {name} is in a DRILL, and receives no writes from production"
-            ))
+            Diagnostic::warning(
+                Code::Drill,
+                format!("the standby {name} is in a DRILL, and receives no writes from production"),
+            )
             .with_fix(format!(
                 "to end the drill, run `etcd cluster end-drill` on {name}"
             )),

@@ -11,10 +11,11 @@ use nix::errno::Errno;
 use super::downgrade::ConversionError;
 use crate::diagnosis::joining;
 use crate::startup::{StartupError, StartupStep, remedy};
-use etcd_config::{Config, Diagnostic, EXIT_CONFIG, EXIT_FAILURE};
+use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE};
 use etcd_member::node::{Failure, FileFailure};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::logging::{self, Line, message_id};
-use etcd_platform::systemd::Notifier;
+use etcd_platform::systemd::{Notifier, exit_status};
 
 const NOT_STARTED: &str = "the server cannot start";
 const FAILED: &str = "the server has failed";
@@ -66,7 +67,7 @@ impl Stop {
         }
         let report = ExitReport::of(self, config);
         let problem = &report.problem;
-        let status = problem.status_of_exit(config.settings.misread_lines());
+        let status = exit_status(problem, config.settings.misread_lines());
         Notifier::default().failed(report.errno.map_or(0, |errno| errno as i32), &status);
         let (id, exit_code) = if report.is_final {
             (message_id::CONFIGURATION_WRONG, EXIT_CONFIG)
@@ -74,7 +75,7 @@ impl Stop {
             (message_id::FAILED, EXIT_FAILURE)
         };
         let line = Line::fatal(report.heading).with("error", problem.text.as_str());
-        logging::emit(problem.to_problem().add_advice_to(line).exit_reason(id));
+        logging::emit(problem.add_advice_to(line).exit_reason(id));
         ExitCode::from(exit_code)
     }
 }
@@ -108,13 +109,13 @@ impl ExitReport {
             }
             Stop::ThreadExited => Self {
                 heading: FAILED,
-                problem: Diagnostic::error("a thread exited"),
+                problem: Diagnostic::critical(Code::MemberFailed, "a thread exited"),
                 is_final: false,
                 errno: None,
             },
             Stop::NotConverted(error) => Self {
                 heading: FAILED,
-                problem: Diagnostic::error(error.to_string()),
+                problem: Diagnostic::critical(Code::MemberFailed, error.to_string()),
                 is_final: false,
                 errno: FileFailure::behind(&error).errno,
             },
@@ -129,7 +130,7 @@ impl ExitReport {
                 };
                 Self {
                     heading,
-                    problem: Diagnostic::error(REMOVED).with_fix(fix),
+                    problem: Diagnostic::critical(Code::MemberRemoved, REMOVED).with_fix(fix),
                     is_final: true,
                     errno: None,
                 }
@@ -165,7 +166,9 @@ mod tests {
     /// better, and what the status text of the unit has to name.
     #[test]
     fn only_transient_failures_allow_a_restart() {
-        let problem = || Diagnostic::error("already bootstrapped").with_fix("replace it");
+        let problem = || {
+            Diagnostic::critical(Code::StartFailed, "already bootstrapped").with_fix("replace it")
+        };
         let unlisted = StartError::from(UnusableData::UnlistedVoter(MemberId(1)));
         let inconsistent = || Failure::Inconsistent(MemberId(1));
         for (stop, is_final, named) in [

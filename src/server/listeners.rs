@@ -15,10 +15,11 @@ use etcd_api::endpoints::client::{Endpoints, serve_clients, serve_metrics};
 use etcd_api::endpoints::peer::{PeerEndpoints, serve_peers, serve_proofs};
 use etcd_api::rpc;
 use etcd_base::disk::RealDisk;
-use etcd_config::{self as config, Config, Diagnostic};
+use etcd_config::{self as config, Config};
 use etcd_http::json_api::{Backend, CallBody, TRANSLATED, json_api};
 use etcd_http::listener::{self, Access, Bound, ConnectionLimits, Http2Settings};
 use etcd_member::node::NodeHandle;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::logging::List;
 use etcd_platform::net::Url;
 use etcd_platform::tls;
@@ -81,7 +82,7 @@ impl Listeners {
         {
             if config.cluster.is_read_replica {
                 let text = "this read replica is in a drill, so its readers would get the drill's data: run etcd cluster end-drill";
-                return Err(Refusal::lasting(Diagnostic::error(text)).into());
+                return Err(Refusal::lasting(Diagnostic::critical(Code::StartFailed, text)).into());
             }
             tracing::warn!("this member runs a drill, so its peer port stays closed");
             Vec::new()

@@ -9,9 +9,10 @@ use super::cluster_monitor::settled;
 use super::problems::{ProblemSource, Problems};
 use crate::diagnosis::peer_check::{PeerCheck, peer_urls};
 use crate::diagnosis::second_directory::SecondDirectory;
-use etcd_config::diagnostics::{Pitfall, ProblemKind, pitfalls};
+use etcd_config::diagnostics::pitfalls;
 use etcd_config::{Config, unread_files_of_this_process};
 use etcd_member::node::NodeHandle;
+use etcd_platform::diagnostic::Code;
 use etcd_platform::metrics;
 
 /// Certificates expire and files are replaced, so the check is repeated.
@@ -43,7 +44,7 @@ pub(super) async fn run(
         let open_port =
             pitfalls::peer_port_without_authentication(&config).filter(|_| is_auth_enabled);
         let mut rejections = peers.problems(&peer_urls(id, &membership)).await;
-        rejections.retain(|it| it.is_error);
+        rejections.retain(|it| it.is_critical());
         let check = {
             let (config, membership) = (config.clone(), membership.clone());
             move || {
@@ -64,14 +65,11 @@ pub(super) async fn run(
             .iter()
             .map(|it| vec![it.contents.clone(), it.member_dir.display().to_string()]);
         metrics::global().second_data_directory.set_ones(labels);
-        let codes = found.iter().map(|it| vec![it.kind.label().to_owned()]);
+        let codes = found.iter().map(|it| vec![it.code.name().to_owned()]);
         metrics::global().configuration_problems.set_ones(codes);
-        let is_rejected = found.iter().any(|problem| {
-            matches!(
-                problem.kind,
-                ProblemKind::Pitfall(Pitfall::PeerRejected | Pitfall::CertificateRejected)
-            )
-        });
+        let is_rejected = found
+            .iter()
+            .any(|problem| matches!(problem.code, Code::PeerRejected | Code::CertificateRejected));
         let interval = if is_rejected || !ready.is_cancelled() {
             INTERVAL_WHILE_REJECTED
         } else {

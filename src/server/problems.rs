@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use etcd_config::Diagnostic;
-use etcd_config::diagnostics::{Pitfall, ProblemKind};
+use etcd_config::Settings;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::logging::{self, Line, message_id};
 
 /// What has found a problem. Each source replaces only its own problems.
@@ -26,9 +26,11 @@ impl Problems {
             let known = all.entry(source).or_default();
             // A text may contain the time or a local port.
             let is_new = |new: &&Diagnostic| {
-                !known
-                    .iter()
-                    .any(|old| (old.kind, &old.fix) == (new.kind, &new.fix))
+                !known.iter().any(|old| {
+                    old.code == new.code
+                        && old.subject.options() == new.subject.options()
+                        && old.fix == new.fix
+                })
             };
             for problem in found
                 .iter()
@@ -46,7 +48,7 @@ impl Problems {
                         .with("problem", text)
                         .message_id(message_id::PROBLEM_FOUND),
                 };
-                logging::emit(problem.to_problem().add_advice_to(line));
+                logging::emit(problem.add_advice_to(line));
             }
             *known = found;
         });
@@ -56,8 +58,8 @@ impl Problems {
     /// accepted.
     pub(super) fn current(&self) -> Vec<Diagnostic> {
         let mut problems = Vec::from_iter(self.0.borrow().values().flatten().cloned());
-        let risks = [Pitfall::PeerPortOpen, Pitfall::PeerPortUnauthenticated];
-        problems.retain(|problem| !risks.map(ProblemKind::Pitfall).contains(&problem.kind));
+        let risks = [Code::PeerPortOpen, Code::PeerPortUnauthenticated];
+        problems.retain(|problem| !risks.contains(&problem.code));
         problems.sort_by_key(Diagnostic::rank);
         problems
     }
@@ -65,15 +67,12 @@ impl Problems {
     /// Those that can keep the member from reaching a quorum.
     pub(super) fn obstacles(&self) -> Vec<Diagnostic> {
         let mut problems = self.current();
-        problems.retain(|problem| match problem.kind {
-            ProblemKind::Pitfall(pitfall) => matches!(
-                pitfall,
-                Pitfall::CertificateRejected
-                    | Pitfall::PeerRejected
-                    | Pitfall::PeerScheme
-                    | Pitfall::SettingsNotRead
-            ),
-            _ => true,
+        problems.retain(|problem| match &problem.code {
+            Code::CertificateRejected
+            | Code::PeerRejected
+            | Code::PeerScheme
+            | Code::SettingsNotRead => true,
+            code => !code.is_pitfall(),
         });
         problems
     }
@@ -83,4 +82,15 @@ impl Problems {
         let mut changes = self.0.subscribe();
         async move { changes.changed().await.unwrap_or_default() }
     }
+}
+
+/// Makes a check part of the fix, because a restart with corrected settings may fail, leave the
+/// keys behind, or cost the quorum.
+pub(super) fn with_check(problem: Diagnostic, settings: &Settings) -> Diagnostic {
+    let check = settings.check_instruction();
+    let fix = match &problem.fix {
+        Some(fix) => format!("{fix}; then {check}"),
+        None => check,
+    };
+    problem.with_fix(fix)
 }

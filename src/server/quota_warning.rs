@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::inspectpb::UsageEntry;
 use etcd_member::node::NodeHandle;
-use etcd_platform::systemd::{Finding, Urgency};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 
 /// Percentage of the quota at which the first warning is logged.
 const WARNING_PERCENT: i64 = 80;
@@ -19,7 +19,7 @@ pub(super) struct QuotaWarning {
     /// The smallest size since it began to grow, and when it had that.
     low: (i64, Timestamp),
     told_percent: i64,
-    finding: Option<Finding>,
+    finding: Option<Diagnostic>,
 }
 
 impl QuotaWarning {
@@ -33,7 +33,7 @@ impl QuotaWarning {
         }
     }
 
-    pub(super) fn finding(&self) -> Option<Finding> {
+    pub(super) fn finding(&self) -> Option<Diagnostic> {
         self.finding.clone()
     }
 
@@ -81,13 +81,11 @@ impl QuotaWarning {
             fix = "see etcdctl usage for details; compact history, delete keys, or raise --quota-backend-bytes",
             "the database is filling up"
         );
-        self.finding = Some(Finding {
-            urgency: Urgency::Filling,
-            text: format!(
-                "the database is {percent} % full; the largest share is in {prefix} ({live}, and {history} of history): see \
+        let text = format!(
+            "the database is {percent} % full; the largest share is in {prefix} ({live}, and {history} of history): see \
                  etcdctl usage, or raise --quota-backend-bytes"
-            ),
-        });
+        );
+        self.finding = Some(Diagnostic::warning(Code::QuotaHigh, text));
     }
 }
 

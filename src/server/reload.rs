@@ -2,13 +2,14 @@
 //! apply.
 
 use super::listeners::Serving;
-use super::problems::{ProblemSource, Problems};
-use etcd_config::{Config, Diagnostic, Problem, SavedSettings};
+use super::problems::{ProblemSource, Problems, with_check};
+use etcd_config::{Config, SavedSettings, UnknownChanges};
+use etcd_platform::diagnostic::Diagnostic;
 use etcd_platform::systemd::ReloadFiles;
 
 pub(super) struct Reloader {
     files: Option<ReloadFiles>,
-    at_start: Result<SavedSettings, String>,
+    at_start: Result<SavedSettings, UnknownChanges>,
     problems: Problems,
 }
 
@@ -24,31 +25,23 @@ impl Reloader {
 
     pub(super) fn reload(&self, serving: &Serving, config: &Config) {
         let errors = serving.reload_certificates();
-        let mut pending = self.changes().unwrap_or_else(|reason| {
-            tracing::warn!(
-                reason,
-                "cannot tell whether settings have changed; only a restart applies them"
-            );
-            None
-        });
-        if let Some(problem) = &mut pending {
-            // A restart may fail, leave the keys behind, or cost the quorum.
-            let check = config.settings.check_instruction();
-            problem.fix = Some(match &problem.fix {
-                Some(fix) => format!("{fix}; then {check}"),
-                None => check,
-            });
-        }
-        self.problems.replace(
-            ProblemSource::Reload,
-            Vec::from_iter(pending.map(Diagnostic::from)),
-        );
+        let pending = self.changes().map(|it| with_check(it, &config.settings));
+        self.problems
+            .replace(ProblemSource::Reload, Vec::from_iter(pending));
         if let Some(files) = &self.files {
             files.report(&errors);
         }
     }
 
-    fn changes(&self) -> Result<Option<Problem>, String> {
-        SavedSettings::of_this_process()?.changes_since(self.at_start.as_ref()?)
+    fn changes(&self) -> Option<Diagnostic> {
+        let warn = |reason: &UnknownChanges| {
+            tracing::warn!(
+                %reason,
+                "cannot tell whether settings have changed; only a restart applies them"
+            );
+        };
+        let now = SavedSettings::of_this_process().inspect_err(warn).ok()?;
+        let at_start = self.at_start.as_ref().map_err(warn).ok()?;
+        now.changes_since(at_start).inspect_err(warn).ok()?
     }
 }

@@ -1,26 +1,27 @@
 //! The status line for the service manager, and metrics derived from the member's state.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup_metrics;
 use super::catch_up::CatchUp;
 use super::disk_findings;
-use super::problems::Problems;
+use super::problems::{Problems, with_check};
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
 use super::witness_status;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
+use etcd_config::Config;
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::diagnostics::{Pitfall, ProblemKind};
-use etcd_config::{Config, Diagnostic, IN_THE_JOURNAL, Problem};
 use etcd_core::membership::Membership;
 use etcd_member::node::{NodeHandle, Role};
+use etcd_platform::diagnostic::{Code, Diagnostic, Urgency};
 use etcd_platform::logging;
 use etcd_platform::metrics::{self, HistogramSnapshot, Metrics, Runtime};
 use etcd_platform::systemd::{
-    Finding, Notifier, STATUS_WORDS_MAX, StatusText, Urgency, word_count,
+    IN_THE_JOURNAL, Notifier, STATUS_WORDS_MAX, StatusText, summary, word_count,
 };
 use etcd_platform::tls;
 
@@ -39,11 +40,11 @@ pub(super) struct Line {
     quota_bytes: u64,
     quota_warning: QuotaWarning,
     /// What is open to everyone against the configuration's intent.
-    unprotected: Option<Finding>,
+    unprotected: Option<Diagnostic>,
     /// TLS configurations of the listeners.
     tls: Vec<Arc<tls::Server>>,
     problems: Problems,
-    summary: ProblemLine,
+    problem_line: ProblemLine,
     /// Fsync latencies at the start of the window.
     fsyncs_before: HistogramSnapshot,
     catch_up: CatchUp,
@@ -61,13 +62,10 @@ impl Line {
             node,
             quota_bytes,
             quota_warning: QuotaWarning::new(quota_bytes),
-            unprotected: config.unprotected().map(|text| Finding {
-                urgency: Urgency::Unprotected,
-                text,
-            }),
+            unprotected: config.unprotected(),
             tls,
             problems,
-            summary: ProblemLine::of(config),
+            problem_line: ProblemLine::of(config),
             catch_up: CatchUp::new(true),
             fsyncs_before: metrics::global().wal_fsync.snapshot(),
         }
@@ -118,52 +116,44 @@ impl Line {
             alarms: raised.map(|(_, name)| name.to_owned()).collect(),
             ..StatusText::default()
         };
-        text.show(self.findings(status.leader != 0, text.words_left()));
+        self.show_most_urgent(&mut text, status.leader != 0);
         text.fitted()
     }
 
-    /// What an administrator should change.
-    fn findings(&self, has_leader: bool, words_max: usize) -> impl Iterator<Item = Finding> {
+    /// Adds what an administrator should change first.
+    fn show_most_urgent(&self, text: &mut StatusText, has_leader: bool) {
         // Only the status line shows that a reload did not help.
         let rejected = self.tls.iter().filter_map(|tls| tls.rejected());
-        let rejected = rejected.map(|reason| Finding {
-            urgency: Urgency::Ineffective,
-            text: format!("the new certificate files are not in use: {reason}"),
+        let rejected = rejected.map(|reason| {
+            let text = format!("the new certificate files are not in use: {reason}");
+            Diagnostic::warning(Code::CertificateReloadFailed, text)
         });
+        let of_member = (self.unprotected.clone().into_iter())
+            .chain(witness_status::finding(&self.node))
+            .chain(rejected)
+            .chain(self.quota_warning.finding())
+            .chain(disk_findings::findings(&self.node))
+            .map(|problem| (problem.code.urgency(), problem, IN_THE_JOURNAL));
         let problems = if has_leader {
             self.problems.current()
         } else {
             self.problems.obstacles()
         };
-        let is_urgent = !has_leader
-            || problems.iter().any(|problem| {
-                matches!(
-                    problem.kind,
-                    ProblemKind::Contradiction {
-                        urgency: Urgency::Misdirected,
-                        ..
-                    } | ProblemKind::Pitfall(Pitfall::PeerRejected)
-                )
-            });
-        let diagnosis = self.summary.text(&problems, words_max).map(|text| Finding {
-            urgency: if is_urgent {
-                Urgency::Misdirected
-            } else {
-                Urgency::Ineffective
-            },
-            text,
-        });
-        let unprotected = self.unprotected.clone().into_iter();
-        unprotected
-            .chain(witness_status::finding(&self.node))
-            .chain(rejected)
-            .chain(self.quota_warning.finding())
-            .chain(disk_findings::findings(&self.node))
-            .map(move |finding| Finding {
-                text: shortened(finding.text, words_max),
-                ..finding
-            })
-            .chain(diagnosis)
+        // The first problem may be the cause of the others, so it has their urgency.
+        let urgency = if has_leader {
+            let urgencies = problems.iter().map(|problem| problem.code.urgency());
+            urgencies.max().unwrap_or(Urgency::Ineffective)
+        } else {
+            Urgency::Misdirected
+        };
+        let line = &self.problem_line;
+        let of_settings = line
+            .choose(&problems)
+            .map(|it| (urgency, it.clone(), &*line.referral));
+        let all = of_member.chain(of_settings);
+        if let Some((_, problem, referral)) = all.min_by_key(|(urgency, ..)| Reverse(*urgency)) {
+            text.show(&problem, referral);
+        }
     }
 
     /// The number of reachable members, the number of all, and the state of each other member.
@@ -228,22 +218,23 @@ pub(super) async fn keep_waiting(
     problems: &Problems,
     config: &Config,
 ) {
-    let (mut catch_up, summary) = (CatchUp::new(false), ProblemLine::of(config));
+    let mut catch_up = CatchUp::new(false);
+    let line = ProblemLine::of(config);
     loop {
         let replaced = problems.replaced();
         let state = catch_up.text(node);
         let state = state.unwrap_or_else(|| "waiting for a leader".to_owned());
         let words_max = STATUS_WORDS_MAX.saturating_sub(word_count(&state));
-        let of_witness = witness_status::finding(node).map(|it| shortened(it.text, words_max));
-        let obstacle = summary.text(&problems.obstacles(), words_max);
+        let of_witness =
+            witness_status::finding(node).map(|it| summary(&it, words_max, IN_THE_JOURNAL));
+        let obstacles = problems.obstacles();
+        let obstacle = line
+            .choose(&obstacles)
+            .map(|it| summary(it, words_max, &line.referral));
         let cause = of_witness.or(obstacle.filter(|_| node.status().leader == 0));
         notifier.status(&Vec::from_iter([state].into_iter().chain(cause)).join("; "));
         let _ = tokio::time::timeout(INTERVAL, replaced).await;
     }
-}
-
-fn shortened(text: String, words_max: usize) -> String {
-    Diagnostic::warning(text).summary(words_max, IN_THE_JOURNAL)
 }
 
 /// Chooses the one problem that the status line has room for.
@@ -259,24 +250,22 @@ impl ProblemLine {
     fn of(config: &Config) -> Self {
         let settings = &config.settings;
         // The member runs although these lines have no effect, so correcting one may do harm.
-        let with_check = |line: &Problem| {
-            let fix = line.fix.as_deref().unwrap_or_default();
-            let fix = format!("{fix}; then {}", settings.check_instruction());
-            Diagnostic::from(line.clone()).with_fix(fix)
-        };
+        let with_check = |line: &Diagnostic| with_check(line.clone(), settings);
         let lines = settings.misread_lines();
         let check = settings.check_command();
         Self {
-            open_quote: lines.iter().find(|it| it.is_open_quote()).map(with_check),
+            open_quote: lines
+                .iter()
+                .find(|it| it.code.taints_other_texts())
+                .map(with_check),
             misread_line: lines.first().map(with_check),
             referral: check.map_or(IN_THE_JOURNAL.to_owned(), |it| format!("for the fix, {it}")),
         }
     }
 
-    fn text(&self, problems: &[Diagnostic], words_max: usize) -> Option<String> {
+    fn choose<'a>(&'a self, problems: &'a [Diagnostic]) -> Option<&'a Diagnostic> {
         let first = self.open_quote.as_ref().or(problems.first());
-        let first = first.or(self.misread_line.as_ref())?;
-        Some(first.summary(words_max, &self.referral))
+        first.or(self.misread_line.as_ref())
     }
 }
 
@@ -384,8 +373,8 @@ fn gather(node: &NodeHandle, expected: &Expected, problems: &Problems, metrics: 
     let contradicted = contradictions
         .into_iter()
         .chain(problems.current())
-        .filter(|found| matches!(found.kind, ProblemKind::Contradiction { .. }))
-        .map(|found| vec![found.kind.label().to_owned()]);
+        .filter(|found| found.code.is_contradiction())
+        .filter_map(|found| Some(vec![(*found.subject.options().first()?).to_owned()]));
     metrics.contradicted_settings.set_ones(contradicted);
     let own = node.identity().member_id.to_string();
     let members = view.membership.members();

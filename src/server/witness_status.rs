@@ -1,8 +1,8 @@
 //! The witness's part of the status line and of the metrics.
 
 use etcd_member::node::{NodeHandle, WitnessState};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::metrics::Metrics;
-use etcd_platform::systemd::{Finding, Urgency};
 
 pub(super) fn label(state: WitnessState) -> &'static str {
     match state.health {
@@ -14,19 +14,20 @@ pub(super) fn label(state: WitnessState) -> &'static str {
 }
 
 /// Why the witness does not help this member.
-pub(super) fn finding(node: &NodeHandle) -> Option<Finding> {
+pub(super) fn finding(node: &NodeHandle) -> Option<Diagnostic> {
     let state = node.witness()?;
-    let text = match (state.health, state.rejected) {
-        (Some(Err(error)), _) => format!("the witness is unavailable: {error}"),
-        (_, Some(reason)) => {
-            format!("{reason}: start the other member, or repair the network to it")
-        }
+    let (code, text) = match (state.health, state.rejected) {
+        (Some(Err(error)), _) => (
+            Code::WitnessUnavailable,
+            format!("the witness is unavailable: {error}"),
+        ),
+        (_, Some(reason)) => (
+            Code::WitnessRejects,
+            format!("{reason}: start the other member, or repair the network to it"),
+        ),
         _ => return None,
     };
-    Some(Finding {
-        urgency: Urgency::Misdirected,
-        text,
-    })
+    Some(Diagnostic::warning(code, text))
 }
 
 pub(super) fn gather(node: &NodeHandle, metrics: &Metrics) {

@@ -11,10 +11,11 @@ use super::{Refusal, StartupStep};
 use crate::diagnosis::{addresses, host, joining, peers};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::disk::RealDisk;
-use etcd_base::types::{MemberId, RestoreId};
-use etcd_config::{Config, Diagnostic, Fix, InitialCluster, Mismatch, same_addresses};
+use etcd_base::types::{BoxError, MemberId, RestoreId};
+use etcd_config::{Config, InitialCluster, Mismatch, same_addresses};
 use etcd_core::membership::{Member, cluster_id};
 use etcd_member::node::{Bootstrap, RepairRequest};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::logging;
 use etcd_platform::net::{ForwardProxies, HttpClient, Url, url};
 use etcd_storage::store::{Store, database_path};
@@ -140,7 +141,7 @@ fn own_entry_fix(config: &Config, cluster: &InitialCluster) -> Fix {
 
 /// An error that requires another configuration. `text` is etcd's.
 fn mistake(text: impl ToString, fix: impl Into<Fix>) -> Refusal {
-    let problem = Diagnostic::error(text.to_string()).with_fix(fix);
+    let problem = Diagnostic::critical(Code::StartFailed, text.to_string()).with_fix(fix);
     Refusal::lasting(problem).in_step(StartupStep::Bootstrap)
 }
 
@@ -259,27 +260,32 @@ async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<()
     let advertised = config.cluster.advertise_peer_urls.clone();
     let fix = own_entry_fix(config, &cluster);
     let checked = blocking(move || cluster.check_advertised(&name, &advertised, &logging::emit));
-    checked.await.map_err(|mismatch| {
-        if mismatch.is_unresolved {
+    checked.await?.map_err(|error| {
+        if error.is_unresolved() {
             failure(
-                mismatch.text,
+                error,
                 "every member must be able to resolve the others' names",
             )
         } else {
-            mistake(mismatch.text, fix).about(config, &OWN_ENTRY)
+            mistake(error, fix).about(config, &OWN_ENTRY)
         }
     })
 }
 
 /// On a thread of its own, which a stop does not wait for.
 async fn blocking<T: Send + 'static>(
-    look_up: impl FnOnce() -> Result<T, Mismatch> + Send + 'static,
-) -> Result<T, Mismatch> {
+    look_up: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Refusal> {
     let (done, looked_up) = tokio::sync::oneshot::channel();
     // The panic hook reports a thread that cannot start. That is no mistake in the settings.
     std::thread::spawn(move || drop(done.send(look_up())));
-    let looked_up = looked_up.await;
-    looked_up.unwrap_or_else(|error| Err(error.to_string().into()))
+    let lost = |_| {
+        Diagnostic::critical(
+            Code::StartFailed,
+            "a name lookup has ended without a result",
+        )
+    };
+    looked_up.await.map_err(lost).map_err(Refusal::transient)
 }
 
 async fn bootstrap_new_cluster(
@@ -376,7 +382,7 @@ async fn join(
             return Err(failure(text, fix));
         }
     };
-    let invalid = |reason: &str| {
+    let invalid = |reason: &dyn Display| {
         let step = match joining::reserved_entry(config, &running.members) {
             Some(_) => Some(joining::use_entry(config, &running.members)),
             None => joining::admission(config, &running.members),
@@ -389,11 +395,12 @@ async fn join(
         failure(text, member_change(config, fix)).about(config, LIST)
     };
     if running.members.len() != members.len() {
-        return Err(invalid("member count is unequal"));
+        return Err(invalid(&"member count is unequal"));
     }
-    let (names, known) = (members.to_vec(), running.clone());
-    let matched = blocking(move || match_names(&names, &known)).await;
-    let ids = matched.map_err(|mismatch| invalid(&mismatch.text))?;
+    let names = members.to_vec();
+    let known = running.clone();
+    let matched = blocking(move || match_names(&names, &known)).await?;
+    let ids = matched.map_err(|error| invalid(&error))?;
     let own = ids.iter().find(|(name, _)| *name == config.member.name);
     let own = own.map_or(MemberId(0), |(_, id)| *id);
     if running.has_participated(own) {
@@ -459,14 +466,31 @@ async fn unreachable_cluster_fix(config: &Config, members: &[Member], http: &Htt
     )
 }
 
+/// Why a member of the running cluster is none of the configured ones.
+#[derive(Debug, thiserror::Error)]
+enum UnmatchedMember {
+    #[error(transparent)]
+    InvalidUrl(BoxError),
+    #[error(
+        "PeerURLs: no match found for existing member ({id}, [{}]), last resolver error ({})",
+        peer_urls.join(" "), last_error.as_ref().map(Mismatch::to_string).unwrap_or_default()
+    )]
+    OtherUrls {
+        id: MemberId,
+        peer_urls: Vec<String>,
+        last_error: Option<Mismatch>,
+    },
+}
+
 /// Finds the ID of each configured member in the running cluster by comparing URLs.
 fn match_names(
     members: &[Member],
     running: &RunningCluster,
-) -> Result<Vec<(String, MemberId)>, Mismatch> {
+) -> Result<Vec<(String, MemberId)>, UnmatchedMember> {
     let parse = |member: &Member| {
         let urls = member.peer_urls.iter().map(|url| Url::parse(url));
         urls.collect::<Result<Vec<_>, _>>()
+            .map_err(|error| UnmatchedMember::InvalidUrl(error.into()))
     };
     let mut ids = Vec::with_capacity(members.len());
     for existing in &running.members {
@@ -474,22 +498,21 @@ fn match_names(
         let mut sorted = existing.peer_urls.clone();
         sorted.sort_unstable();
         let mut found = members.iter().find(|member| member.peer_urls == sorted);
-        let mut last_error = String::new();
+        let mut last_error = None;
         for member in members {
             if found.is_some() {
                 break;
             }
             match same_addresses(&parse(existing)?, &parse(member)?, &logging::emit) {
                 Ok(()) => found = Some(member),
-                Err(mismatch) => last_error = mismatch.text,
+                Err(mismatch) => last_error = Some(mismatch),
             }
         }
         let id = MemberId(existing.id);
-        let found = found.ok_or_else(|| {
-            let urls = existing.peer_urls.join(" ");
-            format!(
-                "PeerURLs: no match found for existing member ({id}, [{urls}]), last resolver error ({last_error})"
-            )
+        let found = found.ok_or_else(|| UnmatchedMember::OtherUrls {
+            id,
+            peer_urls: existing.peer_urls.clone(),
+            last_error,
         })?;
         ids.push((found.name.clone(), id));
     }
@@ -563,7 +586,7 @@ pub(crate) mod tests {
             read_file: &|_| Err(io::ErrorKind::NotFound.into()),
             list_directory: &|_| Vec::new(),
             host_name: &|| "host".to_owned(),
-            default_host: &|| Err("none".to_owned()),
+            default_host: &|| None,
         };
         match start(&sources) {
             Start::Run(run) => run.config,

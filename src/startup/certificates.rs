@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::{Refusal, StartupError};
-use etcd_config::{Config, Diagnostic, Tls};
+use etcd_config::{Config, Tls};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::Url;
 use etcd_platform::tls;
 
@@ -53,8 +54,8 @@ fn load_tls(
                 _ => ["cert-file", "key-file"],
             };
             let [certificate, key] = files.map(|option| config.settings.spelling(option));
-            let problem =
-                Diagnostic::error(text).with_fix(format!("set both {certificate} and {key}"));
+            let problem = Diagnostic::critical(Code::InvalidSetting, text)
+                .with_fix(format!("set both {certificate} and {key}"));
             return Err(Refusal::lasting(problem).into());
         }
     };

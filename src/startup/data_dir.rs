@@ -11,8 +11,9 @@ use nix::unistd::{AccessFlags, access};
 use super::{DataDirError, Refusal, StartupError};
 use crate::diagnosis::second_directory::SecondDirectory;
 use etcd_base::disk::{RealDisk, create_dir_all};
-use etcd_config::{Config, Diagnostic, Unit};
+use etcd_config::{Config, Unit};
 use etcd_member::node;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_storage::store::{Mark, Store, Unfinished, database_path};
 use etcd_storage::wal;
 
@@ -108,9 +109,11 @@ pub(crate) fn check_persistence(unit: &Unit, config: &Config) -> Result<(), Star
                 path.display(),
                 unit.stem
             );
-            return Err(Refusal::lasting(Diagnostic::error(text))
-                .about(config, &[option])
-                .into());
+            return Err(
+                Refusal::lasting(Diagnostic::critical(Code::UnitUnfit, text))
+                    .about(config, &[option])
+                    .into(),
+            );
         }
     }
     Ok(())

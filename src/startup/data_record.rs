@@ -19,10 +19,11 @@ use super::Refusal;
 use etcd_base::disk::{RealDisk, parent_of};
 use etcd_base::types::{BoxError, ClusterId, MemberId, RestoreId};
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::{Config, Diagnostic, Fix, host_root};
+use etcd_config::{Config, host_root};
 use etcd_datadir::migration::{StoredMember, may_have_keys, summarize};
 use etcd_member::node::NodeHandle;
 use etcd_pki::files::{self, FileAccess};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_storage::{store, wal};
 
 /// How often a member without keys looks whether it has got one.
@@ -210,7 +211,7 @@ pub(crate) fn refusal(config: &Config) -> Option<Refusal> {
             "to start empty on purpose"
         };
         let remark = format!("{purpose}, stop etcd and delete {}", path.display());
-        Diagnostic::error(text).with_fix(fix.remarking(remark))
+        Diagnostic::critical(Code::DataElsewhere, text).with_fix(fix.remarking(remark))
     };
     let record = match DataRecord::load(path) {
         Ok(record) => record?,
@@ -264,7 +265,7 @@ pub(crate) fn refusal(config: &Config) -> Option<Refusal> {
             .remarking("with that data it stays a cluster of its own, and joins no other member");
     }
     // A restart could find a copy that is still incomplete.
-    let problem = error(text, fix).about(settings, &["data-dir"]);
+    let problem = error(text, fix).about(settings.subject(&["data-dir"]));
     Some(Refusal::lasting(problem))
 }
 

@@ -6,13 +6,12 @@
 
 use crate::diagnosis::{self, LeaderHistory, MemberState};
 use etcd_base::disk::RealDisk;
-use etcd_config::diagnostics::ProblemKind;
+use etcd_config::Config;
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::{Config, Diagnostic};
 use etcd_core::membership::cluster_id;
 use etcd_datadir::migration::{may_have_client_data, may_have_keys, summarize};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::{HttpClient, HttpOptions};
-use etcd_platform::systemd::Urgency;
 use etcd_storage::wal;
 
 /// The error of a member that has always been alone, has never had a key, and lists others. It only
@@ -29,10 +28,10 @@ pub(crate) async fn refusal(config: &Config, options: &HttpOptions) -> Option<Di
     // The next step depends on what the other hosts run.
     let http = HttpClient::new(options.clone());
     let found = diagnosis::diagnose(config, &http, &state, false).await;
-    let step = found.into_iter().find(|it| {
-        matches!(it.kind, ProblemKind::Contradiction { urgency, .. } if urgency == Urgency::Misdirected)
-    });
-    Some(step.map_or(problem, |step| step.error_if(true)))
+    let step = found
+        .into_iter()
+        .find(|it| matches!(it.code, Code::WrongCluster | Code::ForceNewCluster));
+    Some(step.map_or(problem, |step| step.critical_if(true)))
 }
 
 /// Also returns whether the advice must keep the data.

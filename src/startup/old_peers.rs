@@ -10,8 +10,9 @@ use futures_util::future::join_all;
 use super::Refusal;
 use crate::diagnosis::peer_check::peer_urls;
 use etcd_base::disk::RealDisk;
-use etcd_config::{Config, Diagnostic};
+use etcd_config::Config;
 use etcd_datadir::migration::summarize;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::Store;
 
@@ -38,7 +39,8 @@ pub(crate) async fn reject_migration(
     let peers = peer_urls(stored.member_id, &stored.membership);
     let found = find(&HttpClient::new(options.clone()), &peers).await;
     // A restart succeeds once those peers have stopped.
-    let problem = found.map(|text| Diagnostic::error(format!("{text}: {FIX}")));
+    let problem =
+        found.map(|text| Diagnostic::critical(Code::StartFailed, format!("{text}: {FIX}")));
     problem.map(Refusal::transient).map_or(Ok(()), Err)
 }
 

@@ -3,8 +3,9 @@
 
 use super::Refusal;
 use etcd_base::disk::RealDisk;
-use etcd_config::{Config, Diagnostic, Tls};
+use etcd_config::{Config, Tls};
 use etcd_datadir::migration::summarize;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::net::Url;
 use etcd_storage::store::Store;
 
@@ -25,10 +26,10 @@ pub(crate) fn reject_migration(config: &Config) -> Result<(), Refusal> {
         .and_then(|stored| semver::Version::parse(stored.membership.version()?).ok());
     // Every cluster has version 3.0 until its leader has heard from all members.
     match version.filter(|it| it.major == 3 && (1..=3).contains(&it.minor)) {
-        Some(version) => Err(Refusal::lasting(Diagnostic::error(format!(
-            "the data is that of etcd 3.{}, {change}",
-            version.minor
-        )))),
+        Some(version) => Err(Refusal::lasting(Diagnostic::critical(
+            Code::InvalidSetting,
+            format!("the data is that of etcd 3.{}, {change}", version.minor),
+        ))),
         None => Ok(()),
     }
 }

@@ -1,6 +1,7 @@
 //! A start that ends because a check has found a problem, as opposed to an operation that fails.
 
-use etcd_config::{Config, Diagnostic};
+use etcd_config::Config;
+use etcd_platform::diagnostic::Diagnostic;
 
 /// A problem that has its setting and its fix already.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +45,7 @@ impl Refusal {
 
     /// Adds where the operator has set the options that are involved.
     pub(super) fn about(mut self, config: &Config, options: &[&'static str]) -> Self {
-        *self.problem = self.problem.about(&config.settings, options);
+        *self.problem = self.problem.about(config.settings.subject(options));
         self
     }
 }

@@ -14,9 +14,10 @@ use nix::unistd::{AccessFlags, Gid, Group, User, access, getegid, geteuid};
 use super::StartupError;
 use super::sockets::ListenError;
 use crate::diagnosis::{addresses, joining};
-use etcd_config::{Config, Diagnostic, Fix};
+use etcd_config::Config;
 use etcd_http::listener::BindError;
 use etcd_member::node::{Exclusion, Failure, FileFailure, StartError};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 use etcd_platform::net::{Address, Url};
 use etcd_platform::tls::TlsError;
 
@@ -47,14 +48,14 @@ const LISTED_FILES_MAX: usize = 12;
 
 /// The error with its setting and its fix. This has to run as the member's user.
 pub(crate) fn explain(config: &Config, error: &StartupError) -> Diagnostic {
-    let problem = Diagnostic::error(error.to_string());
+    let problem = Diagnostic::critical(Code::StartFailed, error.to_string());
     let remedy = match error {
         StartupError::Refused(refusal) => return (*refusal.problem).clone(),
         StartupError::Member(
             StartError::Excluded(exclusion) | StartError::Failed(Failure::Excluded(exclusion)),
         ) if config.is_enrolled() => return exclusion_of_enrolled_host(exclusion),
         StartupError::Member(StartError::Corrupt(_)) => {
-            return problem.about(&config.settings, &["data-dir", "wal-dir"]);
+            return problem.about(config.settings.subject(&["data-dir", "wal-dir"]));
         }
         StartupError::Listen(ListenError::Bind { option, source }) => {
             listener(config, option, source)
@@ -72,13 +73,14 @@ type Remedy = (Vec<&'static str>, Option<Fix>);
 fn with_remedy(config: &Config, mut problem: Diagnostic, remedy: Option<Remedy>) -> Diagnostic {
     if let Some((options, fix)) = remedy {
         let settings = &config.settings;
-        let places = options.into_iter().map(|option| {
+        let places = options.iter().map(|&option| {
             let given = settings
                 .set_by(option)
                 .filter(|_| settings.is_explicit(option));
             given.unwrap_or_else(|| format!("the default of {}", settings.spelling(option)))
         });
-        problem.set_by = Some(Vec::from_iter(places).join(", "));
+        let set_by = Some(Vec::from_iter(places).join(", "));
+        problem.subject = Subject::Settings { options, set_by };
         problem.fix = fix;
     }
     problem
@@ -86,11 +88,11 @@ fn with_remedy(config: &Config, mut problem: Diagnostic, remedy: Option<Remedy>)
 
 /// Replaces advice to use `etcdctl member`, which would leave the PKI behind.
 fn exclusion_of_enrolled_host(exclusion: &Exclusion) -> Diagnostic {
-    let fix = match exclusion {
-        Exclusion::Removed(_) => joining::rejoin_enrolled(),
-        _ => joining::replace_enrolled(),
+    let (code, fix) = match exclusion {
+        Exclusion::Removed(_) => (Code::MemberRemoved, joining::rejoin_enrolled()),
+        _ => (Code::StartFailed, joining::replace_enrolled()),
     };
-    Diagnostic::error(exclusion.without_remedy()).with_fix(fix)
+    Diagnostic::critical(code, exclusion.without_remedy()).with_fix(fix)
 }
 
 fn listener(config: &Config, option: &'static str, error: &BindError) -> Option<Remedy> {

@@ -155,6 +155,8 @@ codes! {
     IneffectiveSetting = "ineffective-setting",
     /// A flag, a variable or the configuration file is rejected.
     InvalidSetting = "invalid-setting",
+    /// A running member has failed.
+    MemberFailed = "member-failed",
     /// The cluster does not list this member.
     MemberRemoved = "member-removed",
     /// systemd or etcd does not read a line as its author meant it.
