@@ -1,8 +1,8 @@
 //! The server process: connects configuration, node, listeners and service manager, and shuts them
 //! down in order. No decisions about data are made here.
 //!
-//! A process passes through `phases`, [`join`], [`supervise`] and `shutdown`. During a downgrade,
-//! it then converts its data.
+//! A process passes through the `phases` of its start, [`join`], [`supervise`] and `shutdown`.
+//! During a downgrade, it then converts its data.
 
 mod announce;
 mod backup_metrics;

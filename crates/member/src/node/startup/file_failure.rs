@@ -34,6 +34,10 @@ impl FileFailure {
         Self::at(path, error.raw_os_error().map(Errno::from_raw))
     }
 
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.errno == Some(Errno::ENOSPC)
+    }
+
     /// Looks into `error` and its sources. Threads end with errors of any type.
     pub fn behind(error: &(dyn Error + 'static)) -> Self {
         if let Some(error) = error.downcast_ref() {

@@ -20,6 +20,7 @@ use crate::node::repair::online;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
+use crate::node::startup::file_failure::FileFailure;
 use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
 use crate::node::startup::{first_run, forcing, open};
 use crate::node::tasks::{
@@ -58,7 +59,11 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let reserve_disk = ReserveDisk::new(Arc::new(RealDisk), &settings.member_dir);
     let disk: Arc<dyn Disk> = Arc::new(reserve_disk.clone());
     let space = StartSpace::new(disk.clone(), &settings, Volume::measure);
-    let opened = open::open(&disk, &settings).inspect_err(|error| space.failed(error))?;
+    let opened = open::open(&disk, &settings).inspect_err(|error| {
+        if error.file().is_out_of_space() {
+            space.ran_out();
+        }
+    })?;
     if settings.force_new_cluster {
         forcing::record(&*disk, &settings)?;
     }
@@ -265,7 +270,9 @@ fn spawn(
     let thread = std::thread::Builder::new().name(name.to_owned());
     let spawned = thread.spawn(move || {
         if let Err(error) = run() {
-            space.failed(&error);
+            if FileFailure::behind(&*error).is_out_of_space() {
+                space.ran_out();
+            }
             // After enough restarts there is another leader, which does not know what this member
             // has lost.
             let exclusion = match error.downcast_ref() {
