@@ -1,9 +1,9 @@
 //! `etcd config check`: whether a member would start on this host.
 //!
-//! It takes the steps of a start up to the first write, by the functions in `startup`, so
-//! both agree. Unlike a start it does not stop at the first error, and it leaves nothing behind.
-//! Ports and files of a member that is running with the same data, or as the same unit, are its
-//! own: it would be stopped before the next start.
+//! It takes the steps of a start up to the first write, by the functions in `startup`, so both
+//! agree. Unlike a start it does not stop at the first error, and it leaves nothing behind. Ports
+//! and files of a member that is running with the same data, or as the same unit, are its own: it
+//! would be stopped before the next start.
 
 mod credentials;
 mod hardened_check;

@@ -31,7 +31,7 @@ impl FileFailure {
     }
 
     pub fn of_io(path: &Path, error: &io::Error) -> Self {
-        Self::at(path, error.raw_os_error().map(Errno::from_raw))
+        Self::at(path, errno(error))
     }
 
     pub(crate) fn is_out_of_space(&self) -> bool {
@@ -55,7 +55,7 @@ impl FileFailure {
         } else if let Some(error) = error.downcast_ref::<io::Error>() {
             Self {
                 path: None,
-                errno: error.raw_os_error().map(Errno::from_raw),
+                errno: errno(error),
             }
         } else {
             wrapped(error).map(Self::behind).unwrap_or_default()
@@ -111,6 +111,17 @@ impl FileFailure {
             | UnavailableData::RestoreInProgress { data_dir: path } => Self::at(path, None),
         }
     }
+}
+
+/// An error to which a layer has added context has kept only its kind.
+fn errno(error: &io::Error) -> Option<Errno> {
+    let of_kind = match error.kind() {
+        io::ErrorKind::PermissionDenied => Some(Errno::EACCES),
+        io::ErrorKind::ReadOnlyFilesystem => Some(Errno::EROFS),
+        io::ErrorKind::StorageFull => Some(Errno::ENOSPC),
+        _ => None,
+    };
+    error.raw_os_error().map(Errno::from_raw).or(of_kind)
 }
 
 /// The error inside `error`. [`Error::source`] skips one that is wrapped transparently.
