@@ -278,7 +278,7 @@ async fn startup_errors(
     step(node.map(|node| options = Some(node.http)));
     step(check_audit(check, &config));
     step(old_settings::reject_migration(&config).map_err(Into::into));
-    step(check_token(config));
+    step(check_token(&config));
 
     let data_dir = config.member.data_dir.clone();
     let scratch = tempfile::tempdir().ok();
