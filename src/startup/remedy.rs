@@ -100,7 +100,7 @@ fn listener(config: &Config, option: &'static str, error: &BindError) -> Option<
         return None;
     };
     let fix = match Errno::from_raw(error.source.raw_os_error()?) {
-        Errno::EADDRINUSE => match overlap(config, option, &error.address) {
+        Errno::EADDRINUSE => match overlap(config, host, *port) {
             Some(remedy) => return Some(remedy),
             None => format!(
                 "another program has port {port}, and `ss -Hltnp sport = :{port}` names it; stop that program (for systemd, \
@@ -116,44 +116,37 @@ fn listener(config: &Config, option: &'static str, error: &BindError) -> Option<
     Some((vec![option], Some(fix)))
 }
 
-/// The remedy if another of the member's own URLs takes `address`. It is the same for both URLs.
-fn overlap(config: &Config, option: &'static str, address: &Address) -> Option<Remedy> {
+/// The remedy if another of the member's own URLs takes the address. URLs with the same address get
+/// the same one.
+fn overlap(config: &Config, host: &str, port: u16) -> Option<Remedy> {
     let settings = &config.settings;
-    let all = LISTEN_OPTIONS.into_iter().flat_map(|option| {
+    let on_port = LISTEN_OPTIONS.into_iter().flat_map(|option| {
         let urls = settings.urls(option).iter();
         urls.filter_map(move |url| match url.address().ok()? {
-            Address::Tcp(host, port) => Some((option, url, host, port)),
-            Address::Unix(_) => None,
+            Address::Tcp(host, other_port) if other_port == port => Some((option, url, host)),
+            _ => None,
         })
     });
-    let all = Vec::from_iter(all);
-    let own = all.iter().position(|(other_option, _, host, port)| {
-        *other_option == option && Address::Tcp(host.clone(), *port) == *address
-    })?;
-    let (_, url, host, port) = &all[own];
+    let on_port = Vec::from_iter(on_port);
     let is_wildcard = |url: &Url| matches!(url.host(), "0.0.0.0" | "::");
     let ip = |host: &str| host.replace("localhost", "127.0.0.1");
-    let other = all
-        .iter()
-        .position(|(other_option, other, other_host, other_port)| {
-            // The client URLs may name one address with both schemes.
-            (*other_option != option || other_host != host)
-                && other_port == port
-                && (is_wildcard(url) || is_wildcard(other) || ip(other_host) == ip(host))
-        })?;
-    let (first_option, first, ..) = all[own.min(other)];
-    let (second_option, second, ..) = all[own.max(other)];
-    if first_option != second_option {
-        let [one, other] = [first_option, second_option].map(|it| settings.spelling(it));
+    let &(option, url, _) = on_port.iter().find(|(.., other)| ip(other) == ip(host))?;
+    let &(other_option, other, _) = on_port.iter().find(|(other_option, other, other_host)| {
+        // The client URLs may name one address with both schemes.
+        (*other_option != option || other.authority() != url.authority())
+            && (is_wildcard(url) || is_wildcard(other) || ip(other_host) == ip(host))
+    })?;
+    if other_option != option {
+        let [one, other] = [option, other_option].map(|it| settings.spelling(it));
         let fix = format!(
             "{one} and {other} need different ports; the usual ones are 2379 for clients, 2380 for peers and 2381 for metrics"
         );
-        return Some((vec![first_option, second_option], Some(fix.into())));
+        return Some((vec![option, other_option], Some(fix.into())));
     }
-    let [kept, covered] = if is_wildcard(first) {
-        [first, second]
+    let [kept, covered] = if is_wildcard(url) {
+        [url, other]
     } else {
-        [second, first]
+        [other, url]
     };
     let mut urls = settings.urls(option).to_vec();
     urls.retain(|url| url != covered);
@@ -398,7 +391,7 @@ mod tests {
     fn a_directory_is_not_taken_for_another_whose_name_it_begins_with() {
         let flags = ["--data-dir=/missing/etcd-data", "--wal-dir=/missing/etcd"];
         let text = advice(&flags, unwritable("/missing/etcd-data", Errno::EACCES));
-        assert!(text.contains("set by --data-dir"), "{text}");
+        assert!(text.contains("set by flag --data-dir"), "{text}");
         assert!(text.contains("0700 /missing/etcd-data`"), "{text}");
     }
 
@@ -415,14 +408,14 @@ mod tests {
         for host in ["localhost", "127.0.0.1"] {
             let text = advice(&flags, in_use("listen-peer-urls", host));
             assert!(
-                text.contains("`--listen-peer-urls=http://127.0.0.1:2380`"),
+                text.contains("`--listen-peer-urls=http://localhost:2380`"),
                 "{text}"
             );
         }
-        let flags = ["--listen-metrics-urls=http://0.0.0.0:2380"];
+        let flags = ["--listen-metrics-urls=http://127.0.0.1:2380"];
         for (option, host) in [
             ("listen-peer-urls", "localhost"),
-            ("listen-metrics-urls", "0.0.0.0"),
+            ("listen-metrics-urls", "127.0.0.1"),
         ] {
             let text = advice(&flags, in_use(option, host));
             let fix = "--listen-peer-urls and --listen-metrics-urls need different ports";
