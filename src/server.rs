@@ -1,52 +1,32 @@
 //! The server process: connects configuration, node, listeners and service manager, and shuts them
 //! down in order. No decisions about data are made here.
 //!
-//! A process passes through `startup`, [`join`], [`supervise`] and `shutdown`. During a downgrade,
-//! it then converts its data.
+//! A process passes through the `phases` of its start, [`join`], [`supervise`] and `shutdown`.
+//! During a downgrade, it then converts its data.
 
 mod announce;
 mod backup_metrics;
-mod bootstrap;
 mod browsers;
 mod catch_up;
-mod check;
 mod cluster_monitor;
-mod credentials;
-mod data_record;
-mod diagnosis;
 mod disk_findings;
 mod downgrade;
 mod drills;
 mod exit;
-mod hardened_check;
 mod listeners;
-mod lone_member;
-mod memory;
-mod memory_budget;
-mod move_check;
-mod old_peers;
-mod old_settings;
 mod overview;
-mod peer_check;
+mod phases;
 mod pitfall_monitor;
-mod port_check;
 mod problems;
 mod quota_metrics;
 mod quota_warning;
 mod reload;
-mod remedy;
-mod running_cluster;
-mod running_unit;
-mod second_directory;
-mod settings;
 mod shutdown;
 mod signals;
-mod startup;
 mod status;
 mod tls_metrics;
-mod witness;
+mod witness_status;
 
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,26 +34,25 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use crate::discovery;
+use crate::diagnosis::peer_check;
+use crate::startup::{StartupError, data_record, log};
 use etcd_api::rpc::Audit;
 use etcd_base::disk::set_wait_handler;
-use etcd_base::secrets::without_secrets;
 use etcd_base::threads;
-use etcd_config::{self as config, Config, Done, Start};
-use etcd_member::node::{NodeHandle, Running};
-use etcd_platform::logging::{self, Line, LogError, message_id};
+use etcd_config::{self as config, Config, Done};
+use etcd_member::node::{Failure, NodeHandle, Running};
+use etcd_platform::logging::{self, LogError};
 use etcd_platform::metrics;
 use etcd_platform::net::HttpClient;
 use etcd_platform::systemd::{self, Notifier};
 use etcd_platform::traces;
-use etcd_proxy as proxy;
 use exit::Stop;
 use listeners::Serving;
+use phases::{Aborted, OpenedMember, QUORUM_TIMEOUT};
 use problems::Problems;
 use reload::Reloader;
 use shutdown::StopCause;
 use signals::{SignalRequest, Signals};
-use startup::{Aborted, OpenedMember, QUORUM_TIMEOUT};
 
 /// Number of threads for blocking calls, and for workers that wait for the disk. Long reads and
 /// name lookups have their own threads. A failpoint can delay any number of tasks.
@@ -87,57 +66,24 @@ const TASKS_MAX: Duration = Duration::from_millis(500);
 /// The same before a conversion, which fails while a task uses the database.
 const CONVERSION_TASKS_MAX: Duration = Duration::from_secs(25);
 
-/// The server program: reads the configuration, sets up logging, runs a member. `other_commands`
-/// are for its man page and completions.
-pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
-    let first = std::env::args_os().nth(1).unwrap_or_default();
-    if first.to_str().is_some_and(proxy::is_command) {
-        return proxy::main().into();
-    }
-    let run = match config::of_this_process() {
-        Start::Run(run) => *run,
-        Start::Check(check) => return end(check::run(*check)),
-        Start::CheckDiscovery(config, warnings) => {
-            let mut done = discovery::check(&config);
-            done.stderr.insert_str(0, &warnings);
-            return end(done);
-        }
-        Start::Describe(description) => {
-            return end(description.write([other_commands(), proxy::commands()].concat()));
-        }
-        Start::Done(done) => return end(done),
-    };
-    match check::open_log(&run.config, logging::init) {
+/// Sets up logging, and runs a member. Fails with what to print if the log cannot be opened.
+pub(crate) fn run(run: config::Run) -> Result<ExitCode, Done> {
+    match log::open(&run.config, logging::init) {
         Ok(()) => {}
         Err(LogError::Thread(error)) => {
-            return Stop::Failure(error.to_string()).report(&run.config);
+            return Ok(Stop::from(StartupError::System(error)).report(&run.config));
         }
-        Err(error) => return end(config::log_rejected(&run.config.settings, error)),
+        Err(error) => return Err(config::log_rejected(&run.config.settings, error)),
     }
     run.notes.into_iter().for_each(logging::emit);
-    serve(run.config)
-}
-
-fn end(done: Done) -> ExitCode {
-    // A closed pipe does not change the exit status.
-    let _ = std::io::stderr().write_all(without_secrets(&done.stderr).as_bytes());
-    let _ = std::io::stdout().write_all(without_secrets(&done.stdout).as_bytes());
-    if done.lines.is_empty() && !done.status.is_empty() {
-        let line = Line::error("failed to verify flags").with("error", done.status.as_str());
-        logging::emit_to_journal(line.exit_reason(message_id::CONFIGURATION_WRONG));
-    }
-    done.lines.into_iter().for_each(logging::emit);
-    if !done.status.is_empty() {
-        Notifier::default().failed(0, &done.status);
-    }
-    ExitCode::from(done.exit_code)
+    Ok(serve(run.config))
 }
 
 /// Runs a member until it is asked to stop or fails. Returns the exit status.
 fn serve(config: Config) -> ExitCode {
     let result = match runtime() {
         Ok(runtime) => run_to_end(runtime, &config),
-        Err(error) => Err(Stop::Failure(threads::cannot_start(error).to_string())),
+        Err(error) => Err(StartupError::System(threads::cannot_start(error)).into()),
     };
     let code = result.map_or_else(|stop| stop.report(&config), |()| ExitCode::SUCCESS);
     logging::flush();
@@ -172,7 +118,7 @@ fn run_to_end(runtime: Runtime, config: &Config) -> Result<(), Stop> {
         // After the calls that were still running have been recorded.
         audit.iter().for_each(|audit| audit.close());
     };
-    if is_downgrading != Ok(true) {
+    if !matches!(is_downgrading, Ok(true)) {
         release(TASKS_MAX);
         return is_downgrading.map(drop);
     }
@@ -182,12 +128,13 @@ fn run_to_end(runtime: Runtime, config: &Config) -> Result<(), Stop> {
         release(CONVERSION_TASKS_MAX);
         threads::join_background();
     })
+    .map_err(Stop::NotConverted)
 }
 
 /// Runs a member. After a requested stop, returns whether a downgrade is enabled.
 async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool, Stop> {
     // Installed before any slow operation, so that a stop during startup is orderly as well.
-    let mut signals = Signals::install().map_err(|error| Stop::Failure(error.to_string()))?;
+    let mut signals = Signals::install().map_err(StartupError::System)?;
     let notifier = Arc::new(Notifier::default());
     let problems = Problems::default();
     let reloader = Reloader::new(problems.clone());
@@ -196,7 +143,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
         listeners,
         token_kind,
         peer_options,
-    } = match Box::pin(startup::run(config, &notifier, &mut signals, audit)).await {
+    } = match Box::pin(phases::run(config, &notifier, &mut signals, audit)).await {
         Ok(opened) => opened,
         Err(Aborted::Requested { is_downgrading }) => return Ok(is_downgrading),
         Err(Aborted::Failed(stop)) => return Err(stop),
@@ -209,7 +156,8 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
     let recorder = data_record::Recorder::start(config, node.clone()).await;
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
-    let (ready, shared) = (CancellationToken::new(), Arc::new(config.clone()));
+    let ready = CancellationToken::new();
+    let shared = Arc::new(config.clone());
     let peer_tls = serving.tls.iter().find(|it| it.usage() == "peer").cloned();
     let peers = peer_check::PeerCheck::new(config, peer_options.clone(), peer_tls);
     let http = HttpClient::new(peer_options);
@@ -273,14 +221,14 @@ async fn join(
             snapshot.map(|it| it.progress()),
         )
     };
-    let ready = startup::waiting(notifier, QUORUM_TIMEOUT, progress, running.ready());
+    let ready = phases::waiting(notifier, QUORUM_TIMEOUT, progress, running.ready());
     tokio::select! {
         // A member that is to stop must not report readiness.
         biased;
         () = signals.stop() => Err(StopCause::Requested),
         failure = running.failures.recv() => Err(StopCause::Failed(Stop::ended(failure))),
         Ok(_) = running.removed.wait_for(|removed| *removed) => Err(StopCause::Failed(removed(config))),
-        ready = ready => ready.map_err(|failure| StopCause::Failed(failure.into())),
+        ready = ready => ready.map_err(|failure| StopCause::Failed(StartupError::Member(failure.into()).into())),
         () = status::keep_waiting(&node, notifier, problems, config) => Ok(()),
     }
 }
@@ -313,7 +261,7 @@ async fn supervise(
     loop {
         tokio::select! {
             failure = running.failures.recv() => {
-                let is_orderly = failure.as_ref().is_some_and(|failure| failure.is_orderly);
+                let is_orderly = failure.as_ref().is_some_and(Failure::is_orderly);
                 let cause = if is_orderly { StopCause::Orderly } else { StopCause::Failed };
                 return cause(Stop::ended(failure));
             }

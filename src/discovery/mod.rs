@@ -35,27 +35,31 @@ pub fn check(config: &Config) -> Done {
             ..Done::default()
         };
     }
+    let mut stdout = String::new();
     let explained = async {
-        if let Some(url) = url {
-            return by_url::explain(url, config).await;
+        match url {
+            Some(url) => by_url::explain(url, config, &mut stdout).await.is_ok(),
+            None => {
+                let is_joining = config.cluster.join_existing;
+                let resolver = Resolver::of_system();
+                dns::explain(&resolver, query, is_joining, &mut stdout)
+                    .await
+                    .is_ok()
+            }
         }
-        let resolver = Resolver::of_system();
-        dns::explain(&resolver, query, config.cluster.join_existing).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let explained = match runtime {
+    let can_start = match runtime {
         Ok(runtime) => runtime.block_on(explained),
-        Err(error) => Err(format!("cannot start the runtime: {error}\n")),
-    };
-    let (stdout, exit_code) = match explained {
-        Ok(text) => (text, 0),
-        Err(text) => (text, EXIT_FAILURE),
+        Err(error) => {
+            return Done::failed(EXIT_FAILURE, format!("cannot start the runtime: {error}"));
+        }
     };
     Done {
         stdout,
-        exit_code,
+        exit_code: if can_start { 0 } else { EXIT_FAILURE },
         ..Done::default()
     }
 }

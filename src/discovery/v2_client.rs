@@ -27,6 +27,8 @@ pub(super) enum RequestError {
     Unavailable(String),
     /// The server does not speak the protocol, or rejects the request.
     Rejected(String),
+    /// The URL of `--discovery-proxy` is invalid.
+    BadProxy(String),
 }
 
 /// A key or a directory.
@@ -64,11 +66,13 @@ pub(super) struct V2Client<'a> {
 
 impl<'a> V2Client<'a> {
     /// As in etcd, `HTTP_PROXY` and `HTTPS_PROXY` do not apply.
-    pub(super) fn new(url: &'a DiscoveryUrl) -> Result<Self, String> {
+    pub(super) fn new(url: &'a DiscoveryUrl) -> Result<Self, RequestError> {
+        let proxies = ForwardProxies::only(&url.proxy)
+            .map_err(|error| RequestError::BadProxy(error.to_string()))?;
         let options = HttpOptions {
             dial_timeout: REQUEST_TIMEOUT,
             pause_max: 2 * WATCH_TIMEOUT,
-            proxies: Some(ForwardProxies::only(&url.proxy)?.into()),
+            proxies: Some(proxies.into()),
             ..HttpOptions::default()
         };
         let http = HttpClient::new(options);

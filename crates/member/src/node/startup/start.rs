@@ -20,6 +20,7 @@ use crate::node::repair::online;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
+use crate::node::startup::file_failure::FileFailure;
 use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
 use crate::node::startup::{first_run, forcing, open};
 use crate::node::tasks::{
@@ -58,7 +59,11 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let reserve_disk = ReserveDisk::new(Arc::new(RealDisk), &settings.member_dir);
     let disk: Arc<dyn Disk> = Arc::new(reserve_disk.clone());
     let space = StartSpace::new(disk.clone(), &settings, Volume::measure);
-    let opened = open::open(&disk, &settings).inspect_err(|error| space.failed(error))?;
+    let opened = open::open(&disk, &settings).inspect_err(|error| {
+        if error.file().is_out_of_space() {
+            space.ran_out();
+        }
+    })?;
     if settings.force_new_cluster {
         forcing::record(&*disk, &settings)?;
     }
@@ -240,7 +245,7 @@ impl Running {
         shared.read_pool.stop();
         let mut first_failure = || {
             let mut failures = std::iter::from_fn(|| self.failures.try_recv().ok());
-            failures.find(|it| !it.is_orderly).map_or(Ok(()), Err)
+            failures.find(|it| !it.is_orderly()).map_or(Ok(()), Err)
         };
         // Each stage is stopped by one that precedes it here, unless that has failed.
         for thread in self.threads {
@@ -265,26 +270,23 @@ fn spawn(
     let thread = std::thread::Builder::new().name(name.to_owned());
     let spawned = thread.spawn(move || {
         if let Err(error) = run() {
-            space.failed(&error);
+            if FileFailure::behind(&*error).is_out_of_space() {
+                space.ran_out();
+            }
             // After enough restarts there is another leader, which does not know what this member
             // has lost.
-            let cause = match error.downcast_ref() {
-                Some(Rejected::LostData { .. }) => Some(format!("{error}; ")),
-                Some(Rejected::Diverged { .. }) => Some(format!(
-                    "{error}. To continue with it, and discard the leader's newer writes, stop the other members and run etcd \
-                     cluster recover here. Otherwise, "
-                )),
+            let exclusion = match error.downcast_ref() {
+                Some(lost @ Rejected::LostData { .. }) => Some(Exclusion::LostData(lost.clone())),
+                Some(ahead @ Rejected::Diverged { .. }) => {
+                    Some(Exclusion::AheadOfLeader(ahead.clone()))
+                }
                 _ => None,
             };
             let corruption = shared
                 .upgrade()
                 .and_then(|it| online::fatal_corruption(&it.reader, &it.repairs, Some(&error)));
-            let _ = failures.send(match (cause, corruption) {
-                (Some(cause), _) => Failure::from(Exclusion::Diverged {
-                    cause,
-                    remedy: "replace it with etcdctl member replace; if the others are too few for a quorum, run etcd cluster \
-                             recover on one of them".to_owned(),
-                }),
+            let _ = failures.send(match (exclusion, corruption) {
+                (Some(exclusion), _) => exclusion.into(),
                 (_, Some(corruption)) => Failure::new(name, corruption),
                 _ => Failure::new(name, error),
             });
