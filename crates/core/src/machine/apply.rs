@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::flat_txn::FlatTxn;
-use super::portability::rules;
+use super::proposable::rules;
 use super::request::MALFORMED;
 use super::{
     Applied, ApplyError, Command, Effect, Fatal, Machine, Request, Response, compaction_mark,

@@ -20,7 +20,7 @@ mod apply;
 #[cfg(test)]
 mod entry_tests;
 mod flat_txn;
-mod portability;
+mod proposable;
 mod redaction;
 mod request;
 mod rights;
@@ -49,7 +49,7 @@ use etcd_base::types::{LeaseId, Revision};
 use etcd_storage::store::{Bucket, BucketWrite, Change, Checkpoint};
 
 pub use admit::cost_bytes;
-pub use portability::{APPLY_LEVEL, apply_level, permissions_level};
+pub use proposable::{APPLY_LEVEL, apply_level, permissions_level};
 pub use redaction::{entry_digest, redact};
 pub use request::{Command, Request, V2Change};
 
