@@ -115,7 +115,7 @@ impl From<NodeError> for Status {
             NodeError::Read(error) => return of(error),
             NodeError::Store(error) => return store(&error),
             NodeError::ChangeRejected(error) => return change_rejected(error),
-            NodeError::NotLeader | NodeError::EarlierRelease(_) => Code::FailedPrecondition,
+            NodeError::NotLeader => Code::FailedPrecondition,
             NodeError::InvalidUtf8 => Code::Internal,
             NodeError::NoLeader
             | NodeError::Stopped

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 
 use super::handshake::{
     CLUSTER_ID, CLUSTER_VERSION_MIN, IS_NEW, OLDEST_CLUSTER_VERSION, PEER_URLS, SERVER_FROM,
@@ -51,6 +52,8 @@ pub(super) struct Local {
     /// For snapshots: allows the receiver more time to respond.
     pub(super) snapshots: HttpClient,
     pub(super) incoming_snapshot: Mutex<Weak<Transfer>>,
+    /// Notified whenever a member becomes connected.
+    pub(super) activated: Arc<Notify>,
 }
 
 impl Local {
@@ -70,6 +73,7 @@ impl Local {
             posts: client(IDLE_CONNECTIONS_MAX, pause_max),
             snapshots: client(0, SNAPSHOT_PAUSE_MAX),
             incoming_snapshot: Mutex::default(),
+            activated: Arc::default(),
             settings,
             receiver,
         }

@@ -189,6 +189,11 @@ impl Peers {
         self.member(member)?.status.active_since()
     }
 
+    /// Resolves once a member has become connected since it last resolved. For a single waiter.
+    pub async fn new_connection(&self) {
+        self.local().activated.notified().await;
+    }
+
     /// Whether connections can be opened both to and from a member.
     pub fn works_both_ways(&self, member: MemberId) -> bool {
         self.links(member) == [true; 2]

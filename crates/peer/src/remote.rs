@@ -79,7 +79,7 @@ impl Remote {
         let label = [label.as_str()];
         Self {
             id,
-            status: PeerStatus::new(local.settings.member_id, id),
+            status: PeerStatus::new(local.settings.member_id, id, local.activated.clone()),
             clock_offset: Mutex::default(),
             outgoing_snapshot: Mutex::default(),
             urls: Mutex::new(urls),

@@ -55,12 +55,14 @@ pub(super) struct PeerStatus {
     /// Why the last attempt to open a stream failed, if it did.
     dial_error: Mutex<Option<ConnectError>>,
     activated: Notify,
+    /// Shared by the statuses of all members.
+    any_activated: Arc<Notify>,
     active: Arc<Gauge>,
     disconnected: Arc<Counter>,
 }
 
 impl PeerStatus {
-    pub(super) fn new(local: MemberId, id: MemberId) -> Self {
+    pub(super) fn new(local: MemberId, id: MemberId, any_activated: Arc<Notify>) -> Self {
         let (local, remote) = (local.to_string(), id.to_string());
         let labels = [local.as_str(), &remote];
         Self {
@@ -73,6 +75,7 @@ impl PeerStatus {
             })),
             dial_error: Mutex::new(None),
             activated: Notify::new(),
+            any_activated,
             active: metrics::global().active_peers.with(&labels),
             disconnected: metrics::global().disconnected_peers.with(&labels),
         }
@@ -85,6 +88,7 @@ impl PeerStatus {
             *since = Some(Instant::now());
             self.active.set(1);
             self.activated.notify_one();
+            self.any_activated.notify_one();
             tracing::info!("peer-id" = %self.id, "peer became active");
         }
     }
@@ -172,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_late_failure_does_not_deactivate_a_connected_member() {
-        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa2));
+        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa2), Arc::default());
         let stream = status.open(Direction::Outbound);
         status.deactivate("write", &"pipeline", &"i/o timeout");
         assert!(status.active_since().is_some());
@@ -183,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_gauge_agrees_with_the_status_during_concurrent_changes() {
-        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa4));
+        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa4), Arc::default());
         std::thread::scope(|scope| {
             let failures = scope.spawn(|| {
                 for _ in 0..100_000 {
@@ -200,7 +204,7 @@ mod tests {
 
     #[test]
     fn each_direction_is_judged_separately() {
-        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa3));
+        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa3), Arc::default());
         let later = || Instant::now() + ONE_WAY_MAX;
         assert!(!status.is_dialable() && !status.fails_to_dial(later()));
         let _outbound = status.open(Direction::Outbound);

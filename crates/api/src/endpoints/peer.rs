@@ -29,8 +29,8 @@ use etcd_http::listener::Bound;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
-    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH,
-    NodeError, PROOF_PATH, ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
+    BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
+    ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
 };
 use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
@@ -99,8 +99,8 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     ("/raft/snapshot/native", (Route::Raft, Callers::Anyone)),
     (Renewals::PATH, (Route::KeepManyAlive, Callers::Anyone)),
     (LIVE_LEASES_PATH, (Route::KeepLiveAlive, Callers::Anyone)),
-    (APPLY_LEVEL_PATH, (Route::ApplyLevel, Callers::Anyone)),
-    // Additional routes.
+    // Additional routes. Release 0.7.0 takes a member without the first for one of apply level 0.
+    ("/members/apply-level", (Route::ApplyLevel, Callers::Anyone)),
     (PROOF_PATH, (Route::Proof, Callers::Anyone)),
     // A few flags, for members that can prove nothing: those of earlier releases, and one that
     // waits for disk space with its ports closed.
@@ -185,8 +185,8 @@ where
         if let Err(reason) = authorized {
             return forbidden(member, remote, route, &reason);
         }
-        // The first request of a member that has connected. Its proof must be known before it
-        // fetches a value.
+        // The first request of a member of release 0.7.0 that has connected. Its proof must be
+        // known before it fetches a value.
         if route == Route::ApplyLevel {
             let confirming = authorize(endpoints, Callers::Members, headers);
             let _ = tokio::time::timeout(EARLY_PROOF_TIMEOUT, confirming).await;

@@ -197,16 +197,6 @@ impl Auth {
         rules: Rules,
         request: &AuthRoleGrantPermissionRequest,
     ) -> Result<Rows, AuthError> {
-        let role = self.role_after(rules, request)?;
-        Ok(self.put_role(&request.name, role))
-    }
-
-    /// The role that a grant would result in.
-    pub(crate) fn role_after(
-        &self,
-        rules: Rules,
-        request: &AuthRoleGrantPermissionRequest,
-    ) -> Result<authpb::Role, AuthError> {
         let new = request.perm.as_ref();
         let new = new.ok_or(AuthError::PermissionNotGiven)?;
         if !Rules::Etcd.is_valid(new) {
@@ -236,10 +226,11 @@ impl Auth {
                 }
             }
         }
-        Ok(authpb::Role {
+        let role = authpb::Role {
             name: role.name.clone(),
             key_permission: permissions.into_iter().cloned().collect(),
-        })
+        };
+        Ok(self.put_role(&request.name, role))
     }
 
     /// Revokes a permission from a role.

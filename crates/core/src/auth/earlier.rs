@@ -1,5 +1,5 @@
-//! How releases below apply level 2 treat permissions. Their entries keep the effect that they
-//! acknowledged (ADR 47).
+//! The rules for permissions in entries below apply level 2, which old logs and archives contain.
+//! A replay gives them the effect that their proposer acknowledged (ADR 47).
 
 use super::{Auth, Caller};
 use etcd_base::pb::authpb::Permission;
@@ -30,8 +30,8 @@ impl Auth {
         user.is_some_and(|user| user.has_invalid_permission && !user.is_root())
     }
 
-    /// A state with only this caller, which gives the verdicts of earlier releases. `None`: they
-    /// are those of this one.
+    /// A state with only this caller, which gives the verdicts of [`Rules::Earlier`]. `None`: they
+    /// are etcd's.
     pub(crate) fn under_earlier_rules(&self, caller: &Caller) -> Option<Self> {
         if !self.has_invalid_permission(caller.name()) {
             return None;

@@ -1,6 +1,6 @@
 //! Decides whether a request may be applied at all, with etcd's checks in etcd's order.
 
-use super::proposable::rules;
+use super::apply_level::rules;
 use super::{ApplyError, Command, Machine};
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{AlarmType, PutRequest, RequestHeader, RequestOp, TxnRequest};

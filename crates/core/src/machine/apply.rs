@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use prost::Message;
 
+use super::apply_level::rules;
 use super::flat_txn::FlatTxn;
-use super::proposable::rules;
 use super::request::MALFORMED;
 use super::{
     Applied, ApplyError, Command, Effect, Fatal, Machine, Request, Response, compaction_mark,

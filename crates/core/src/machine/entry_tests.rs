@@ -7,10 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::tests::{Fixture, data, put};
-use super::{
-    APPLY_LEVEL, Applied, ApplyError, Command, Fatal, Request, apply_level, permissions_level,
-    redact,
-};
+use super::{APPLY_LEVEL, Applied, ApplyError, Command, Fatal, Request, redact};
 use crate::auth::tests::{loaded, permission, user};
 use crate::auth::{Auth, AuthError};
 use etcd_base::pb::TXN_DEPTH_MAX;
@@ -239,28 +236,6 @@ fn an_entry_that_cannot_be_interpreted_is_fatal() {
 }
 
 #[test]
-fn level_1_is_required_exactly_where_earlier_releases_fail_to_decode() {
-    /// Reads the entries below with prost's own recursion limit.
-    #[derive(Clone, PartialEq, Message)]
-    struct Plain {
-        #[prost(message, repeated, tag = "1")]
-        one: Vec<Plain>,
-        #[prost(message, repeated, tag = "2")]
-        two: Vec<Plain>,
-        #[prost(message, repeated, tag = "4")]
-        four: Vec<Plain>,
-    }
-    for innermost in [vec![], field(1, ""), field(2, field(2, ""))] {
-        for levels in 45..55 {
-            let txn = nest(innermost.clone(), levels);
-            let is_skipped = Plain::decode(&field(4, &txn)[..]).is_err();
-            let command = Command::Txn(TxnRequest::decode(&txn[..]).unwrap());
-            assert_eq!(apply_level(&command), u32::from(is_skipped), "{levels}");
-        }
-    }
-}
-
-#[test]
 fn keeping_a_deleted_key_is_found_on_every_path_and_no_other() {
     let delete = field(3, [field(1, "a"), field(2, [0])].concat());
     let keep = field(2, [field(1, "k"), vec![5 << 3, 1]].concat());
@@ -364,9 +339,6 @@ fn a_permission_with_an_empty_key_permits_only_what_an_earlier_release_has_propo
             (write("own", 7), false, true),
             (revoke.clone(), false, true),
         ] {
-            let lease = |id| if id == 7 { Err(denied) } else { Ok(()) };
-            let level = permissions_level(&fixture.machine.auth, &user(), &command, &lease);
-            assert_eq!(level == 2, by_etcd != by_earlier, "{command:?}");
             let is_permitted = if is_etcd { by_etcd } else { by_earlier };
             let error = fixture.proposed(proposer, "u", &command).err();
             assert_eq!(
@@ -414,16 +386,19 @@ fn a_large_role_is_sorted_as_by_the_proposer_of_the_grant() {
         let prefixes = Vec::from_iter(('a'..='l').map(|it| format!("readwrite {it}..{it}z")));
         let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
         let command = grant(&format!("read {key}"));
-        let level = permissions_level(&loaded(&[&prefixes]), &user(), &command, &|_| Ok(()));
-        differences += u32::from(level == 2);
-        for (proposer, is_etcd) in PROPOSERS {
+        let is_single_key_first = |proposer| {
             let mut fixture = Fixture::with_role(&prefixes);
             fixture.proposed(proposer, "root", &command).unwrap();
             let role = fixture.machine.auth.role("role 0").unwrap();
             let first = role.iter().find(|it| it.key == key.to_string()).unwrap();
+            first.range_end.is_empty()
+        };
+        let is_reordered_by_etcd = is_single_key_first(PROPOSERS[0].0);
+        differences += u32::from(is_reordered_by_etcd);
+        for (proposer, is_etcd) in PROPOSERS {
             assert_eq!(
-                first.range_end.is_empty(),
-                is_etcd && level == 2,
+                is_single_key_first(proposer),
+                is_etcd && is_reordered_by_etcd,
                 "{proposer:?} {key}"
             );
         }

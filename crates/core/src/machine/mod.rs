@@ -17,6 +17,7 @@
 
 mod admit;
 mod apply;
+mod apply_level;
 #[cfg(test)]
 mod entry_tests;
 mod flat_txn;
@@ -49,7 +50,7 @@ use etcd_base::types::{LeaseId, Revision};
 use etcd_storage::store::{Bucket, BucketWrite, Change, Checkpoint};
 
 pub use admit::cost_bytes;
-pub use proposable::{APPLY_LEVEL, apply_level, permissions_level};
+pub use apply_level::APPLY_LEVEL;
 pub use redaction::{entry_digest, redact};
 pub use request::{Command, Request, V2Change};
 

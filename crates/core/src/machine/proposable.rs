@@ -1,74 +1,14 @@
-//! Which members can apply a request. One that some member would apply differently must not be
-//! proposed (ADR 47).
+//! Which requests may be proposed. One on which a member of upstream etcd would panic must not
+//! enter the log (ADR 47).
 
-use super::rights::check_command;
 use super::{Command, Request};
-use crate::auth::{Auth, AuthError, Caller, Rules};
 use etcd_base::keys::ALL_KEYS;
+use etcd_base::pb::etcdserverpb::TxnRequest;
 use etcd_base::pb::etcdserverpb::request_op::Request::{
     RequestDeleteRange, RequestPut, RequestTxn,
 };
-use etcd_base::pb::etcdserverpb::{RequestHeader, TxnRequest};
 use etcd_base::pb::names::is_escaped;
 use etcd_storage::bbolt::KEY_BYTES_MAX;
-
-/// Incremented by each release that corrects the effect of some entries. Releases that do not
-/// report it have level 0.
-pub const APPLY_LEVEL: u32 = 2;
-
-/// Lower levels have [`Rules::Earlier`].
-const PERMISSIONS_LEVEL: u32 = 2;
-
-/// Level 0 skips entries whose messages are nested deeper.
-const LEVEL_0_DEPTH_MAX: usize = 100;
-
-/// The lowest apply level at which a command is decoded as by etcd.
-pub fn apply_level(command: &Command) -> u32 {
-    match command {
-        Command::Txn(txn) if message_depth(txn) > LEVEL_0_DEPTH_MAX => 1,
-        _ => 0,
-    }
-}
-
-/// The lowest apply level at which a command has etcd's effect with these users and roles. `lease`
-/// checks the permissions for a lease.
-pub fn permissions_level(
-    auth: &Auth,
-    caller: &Caller,
-    command: &Command,
-    lease: &dyn Fn(i64) -> Result<(), AuthError>,
-) -> u32 {
-    let differs = match command {
-        Command::AuthRoleGrantPermission(grant) => {
-            auth.role_after(Rules::Etcd, grant) != auth.role_after(Rules::Earlier, grant)
-        }
-        _ => auth.under_earlier_rules(caller).is_some_and(|earlier| {
-            // The earlier rules permit every lease that etcd's do, and may permit any other.
-            check_command(auth, caller, command, lease)
-                != check_command(&earlier, caller, command, &|_| Ok(()))
-        }),
-    };
-    if differs { PERMISSIONS_LEVEL } else { 0 }
-}
-
-/// The rules that an entry's proposer applies. Upstream etcd writes no time, and earlier releases
-/// no level.
-pub(super) fn rules(header: &RequestHeader) -> Rules {
-    if header.time_milliseconds != 0 && header.apply_level < PERMISSIONS_LEVEL {
-        Rules::Earlier
-    } else {
-        Rules::Etcd
-    }
-}
-
-fn message_depth(txn: &TxnRequest) -> usize {
-    let ops = txn.success.iter().chain(&txn.failure);
-    let depths = ops.map(|op| match &op.request {
-        Some(RequestTxn(nested)) => 1 + message_depth(nested),
-        _ => 2,
-    });
-    1 + depths.max().unwrap_or(txn.compare.len().min(1))
-}
 
 /// Whether a put may keep the value or lease of a key that the transaction has deleted.
 /// `deleted_from` tracks the lowest start key of the open-ended deletions that may have run.
@@ -94,15 +34,6 @@ fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted_from: &mut Option<&'a [u8]
 }
 
 impl Request {
-    /// Whether the request's header needs an apply level. `auth` is the state that the header was
-    /// made from. Later changes of `auth` get the request rejected anyway, unless it is a grant or
-    /// its token has a newer auth revision.
-    pub fn depends_on_level(&self, auth: &Auth) -> bool {
-        matches!(self.command, Command::AuthRoleGrantPermission(_))
-            || self.header.auth_revision > auth.revision()
-            || auth.has_invalid_permission(&self.header.username)
-    }
-
     /// Whether a request that has passed [`check_txn`](crate::mvcc::check_txn) may delete a key and
     /// then put it with `ignore_value` or `ignore_lease`. etcd panics on that, also in a replay.
     pub fn keeps_deleted_key(&self) -> bool {

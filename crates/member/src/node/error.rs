@@ -53,9 +53,6 @@ pub enum NodeError {
     RequestTooLarge,
     #[error("grpc: error unmarshalling request: string field contains invalid UTF-8")]
     InvalidUtf8,
-    /// With the member that may run such a release, and the remedy.
-    #[error("etcdserver: earlier releases would not apply this request correctly, and {0}")]
-    EarlierRelease(String),
     #[error("etcdserver: not leader")]
     NotLeader,
     /// The leadership transfer timed out.

@@ -90,4 +90,3 @@ pub use witness::{
     witness_test_name,
 };
 pub use writes::admission::{CHEAP_WORK_MAX, Permit};
-pub use writes::apply_level::APPLY_LEVEL_PATH;

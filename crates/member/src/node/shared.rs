@@ -1,7 +1,6 @@
 //! State shared by all parts of a member: its identity, channels to its threads and peers, and the
 //! status that threads publish.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
-use etcd_core::machine::{APPLY_LEVEL, Published};
+use etcd_core::machine::Published;
 use etcd_core::membership::Membership;
 use etcd_core::raft::WitnessRequest;
 use etcd_datadir::migration::snap_file;
@@ -100,8 +99,6 @@ pub(crate) struct Shared {
     pub(crate) clients: Arc<Clients>,
     /// Added and ended by the `apply` thread; every use extends their lifetime.
     pub(crate) tokens: Timed<Tokens>,
-    /// What each other member has last reported.
-    pub(crate) apply_levels: Mutex<BTreeMap<u64, u32>>,
     pub(crate) confirmed_proofs: Mutex<ConfirmedProofs>,
     pub(crate) backups: Backups,
     pub(crate) v2_keys: ReceivedV2Keys,
@@ -162,15 +159,6 @@ impl Shared {
     /// else would.
     pub(crate) fn defers_cold_reads(&self) -> bool {
         self.values.is_cold() && self.read_pool.has_room()
-    }
-
-    /// The lowest apply level that a member is known to have.
-    pub(crate) fn lowest_apply_level(&self, membership: &Membership) -> u32 {
-        let levels = self.apply_levels.lock();
-        let known = membership
-            .members()
-            .filter_map(|it| levels.get(&it.id).copied());
-        known.fold(APPLY_LEVEL, u32::min)
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -180,7 +180,6 @@ pub(crate) fn assemble(
         leases: Timed::new(clock, Expiry::default()),
         renewals: renewal_sender,
         lease_zones: None.into(),
-        apply_levels: Default::default(),
         confirmed_proofs: Default::default(),
         admission,
         clients: Clients::new(settings.memory_budget_bytes),

@@ -29,7 +29,6 @@ use crate::node::tasks::{
 };
 use crate::node::threads::stage::run;
 use crate::node::witness;
-use crate::node::writes::apply_level;
 use crate::node::writes::responses;
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
@@ -111,7 +110,6 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
             rejoin_advice(&shared.settings),
         )),
         Box::pin(versions::run(proposals())),
-        Box::pin(apply_level::learn(node.clone())),
         Box::pin(promotion::run(node.clone())),
         Box::pin(witness::task::run(
             shared.clone(),

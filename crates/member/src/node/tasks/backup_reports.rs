@@ -1,4 +1,7 @@
 //! Accepts the reports of archivers, and polls the other members for those that they have accepted.
+//!
+//! A member is polled as soon as it connects. It thereby confirms this member's proof before this
+//! one needs it to fetch a corrupt value (ADR 50).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +43,7 @@ impl NodeHandle {
 pub(crate) async fn run(shared: Arc<Shared>) {
     let polling = async {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, shared.peers.new_connection()).await;
             poll(&shared).await;
         }
     };

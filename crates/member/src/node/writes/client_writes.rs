@@ -97,10 +97,7 @@ impl NodeHandle {
         caller: &Caller,
         command: &Command,
     ) -> Option<Box<Permit>> {
-        if meter.has_waiting_writes()
-            || self.needed_apply_level(caller, command) > 0
-            || !self.cold_records(caller, command).is_empty()
-        {
+        if meter.has_waiting_writes() || !self.cold_records(caller, command).is_empty() {
             return None;
         }
         self.shared.admission.try_acquire(meter, work)
@@ -121,9 +118,6 @@ impl NodeHandle {
         let _waiting = uncounted
             .map(|bytes| meter.hold_backlog(CALL_BYTES + bytes))
             .transpose()?;
-        if let level @ 1.. = self.needed_apply_level(caller, command) {
-            Box::pin(self.require_apply_level(level)).await?;
-        }
         let cold = self.cold_records(caller, command);
         if !cold.is_empty() {
             let values = self.shared.values.clone();

@@ -1,7 +1,6 @@
 //! The path of a write outside the threads: admission, proposal and response.
 
 pub(super) mod admission;
-pub(super) mod apply_level;
 mod client_writes;
 mod proposal_meter;
 pub(super) mod proposal_trace;

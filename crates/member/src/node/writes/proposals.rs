@@ -16,7 +16,7 @@ use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use etcd_base::types::MemberId;
 use etcd_core::auth::Caller;
-use etcd_core::machine::{ApplyError, Command, KeySpaceError, Request, Response};
+use etcd_core::machine::{APPLY_LEVEL, ApplyError, Command, KeySpaceError, Request, Response};
 use etcd_core::raft::{CoreStatus, Proposal};
 use etcd_platform::metrics;
 use etcd_platform::traces::Waiting;
@@ -76,7 +76,7 @@ impl Proposals {
         header.time_milliseconds = Timestamp::now().as_millisecond().unsigned_abs();
         let mut request = Request { header, command };
         if request.depends_on_level(&view.auth) {
-            request.header.apply_level = self.shared.lowest_apply_level(&view.membership);
+            request.header.apply_level = APPLY_LEVEL;
         }
         if !request.is_utf8() {
             return Err(NodeError::InvalidUtf8);
