@@ -51,8 +51,6 @@ pub(crate) enum FaultKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Implementation {
     Current,
-    /// Release 0.2.0 of this server.
-    Earlier,
     Upstream,
 }
 
@@ -195,7 +193,7 @@ impl Swarm {
     pub(crate) fn priority(&self, id: u64) -> i64 {
         match self.implementation(id) {
             Implementation::Upstream => 0,
-            _ => (id % self.priorities) as i64,
+            Implementation::Current => (id % self.priorities) as i64,
         }
     }
 
@@ -238,12 +236,11 @@ impl Swarm {
         if voters == 1 {
             faults.push(FaultKind::ChangeMembers);
         }
-        use Implementation::{Current, Earlier, Upstream};
+        use Implementation::{Current, Upstream};
         let other = random
-            .pick(&[Current, Current, Current, Upstream, Upstream, Earlier])
+            .pick(&[Current, Current, Current, Upstream, Upstream, Upstream])
             .unwrap_or(Current);
-        // The earlier release does not clear them.
-        let lease_checkpoints = other != Earlier && random.one_in(3);
+        let lease_checkpoints = random.one_in(3);
         Self {
             voters,
             has_witness: false,

@@ -55,25 +55,6 @@ fn truncate(text: &mut String) {
     *text = text[..end.unwrap_or(0)].to_owned();
 }
 
-/// Members of earlier releases pass a report on without the details that they do not know. Takes
-/// them from another copy of the same report.
-fn complete(backup: &mut Backup, copy: &Backup) {
-    let known = |it: &Backup| {
-        it.details
-            .as_ref()
-            .map(|it| it.follows_retention || !it.keys.is_empty())
-    };
-    if known(backup) < known(copy) {
-        backup.details = copy.details.clone().map(|details| BackupDetails {
-            verification_age_milliseconds: details.verification_age_milliseconds.map(|age| {
-                age.saturating_sub(copy.report_age_milliseconds)
-                    .saturating_add(backup.report_age_milliseconds)
-            }),
-            ..details
-        });
-    }
-}
-
 impl BackupTable {
     /// All entries, including tombstones, latest first.
     pub fn all(&self) -> &[Backup] {
@@ -116,8 +97,6 @@ impl BackupTable {
                 // The same report. A clock that stood still or went back must not make it look
                 // recent.
                 Ordering::Equal => {
-                    complete(known, &backup);
-                    complete(&mut backup, known);
                     let age = backup.report_age_milliseconds;
                     age.saturating_sub(known.report_age_milliseconds) > TOLERANCE_MILLISECONDS
                 }

@@ -161,7 +161,7 @@ async fn post(
     outcome.inspect_err(|failure| remote.failed(&url, failure))
 }
 
-/// `None` from etcd and earlier releases.
+/// `None` from upstream etcd.
 pub(super) async fn reported_progress(remote: &Remote, url: &Url) -> Option<u64> {
     let response = remote.local.posts.get(url, probe::PATH, RESPONSE_BYTES_MAX);
     let response = tokio::time::timeout(PROGRESS_INTERVAL, response)

@@ -23,7 +23,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// `expected_bytes` may be an estimate. etcd and earlier releases announce none.
+    /// `expected_bytes` may be an estimate. Upstream etcd announces none.
     pub fn begin(expected_bytes: Option<u64>) -> Self {
         Self {
             began: Instant::now(),

@@ -1,8 +1,8 @@
-//! Members that behave like upstream etcd or like release 0.2.0.
+//! Members that behave like upstream etcd.
 //!
 //! They run this server's code behind a filter for their messages. Without feature bits in either
 //! direction, their proposals have no term and get forwarded, and the others treat them as another
-//! implementation. Upstream's members also do not poll, and renew leases without a quorum.
+//! implementation. They also do not poll, and renew leases without a quorum.
 
 use etcd_core::raft::Role;
 use etcd_core::raft::eraftpb::{Message, MessageType};
@@ -18,17 +18,13 @@ const UNCONFIRMED_TIME: Micros = 1_700 * MILLISECOND;
 impl World {
     /// Changes a message to what its sender would send. Returns false if it would send none.
     pub(super) fn filter_outgoing(&mut self, message: &mut Message) -> bool {
-        let implementation = self.swarm.implementation(message.from);
-        if implementation == Implementation::Current {
+        if self.swarm.implementation(message.from) == Implementation::Current {
             return true;
         }
         message.features = 0;
         message.undialable.clear();
         let kind = message.get_msg_type();
         self.has_foreign_transfer |= kind == MessageType::MsgTimeoutNow;
-        if implementation == Implementation::Earlier {
-            return true;
-        }
         message.priority = 0;
         kind != MessageType::MsgRequestPreVote || self.role(message.from) != Role::Follower
     }
@@ -47,21 +43,17 @@ impl World {
         {
             self.heard.insert((message.to, message.term), self.now);
         }
-        let implementation = self.swarm.implementation(message.to);
-        if implementation == Implementation::Current {
+        if self.swarm.implementation(message.to) == Implementation::Current {
             return;
         }
-        let is_upstream = implementation == Implementation::Upstream;
-        let waits_to_vote = is_upstream && matches!(kind, MsgRequestPreVote | MsgRequestVote);
+        let waits_to_vote = matches!(kind, MsgRequestPreVote | MsgRequestVote);
         message.features = if is_from_leader || waits_to_vote {
             0
         } else {
             u32::MAX
         };
         message.undialable.clear();
-        if is_upstream {
-            message.priority = 0;
-        }
+        message.priority = 0;
     }
 
     /// Whether an upstream leader would still renew leases. Pauses and late responses can make it
@@ -79,12 +71,10 @@ impl World {
     }
 
     /// Whether this leader must honour unconfirmed renewals. etcd itself fails to after a restart
-    /// or a transfer, and so does any leader for which the earlier release has voted, unless it is
-    /// of this release.
+    /// or a transfer.
     pub(super) fn honours_unconfirmed(&self, id: u64) -> bool {
         match self.swarm.implementation(id) {
             Implementation::Current => true,
-            Implementation::Earlier => false,
             Implementation::Upstream => self.summary.crashes == 0 && !self.has_foreign_transfer,
         }
     }

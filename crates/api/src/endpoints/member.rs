@@ -64,13 +64,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
             ..MemberReport::default()
         }
     }
-    /// Serves a repair request of a corrupt member. `can_repair`: whether it can expect its
-    /// requests for data to be served.
-    fn serve_repair(
-        &self,
-        _: Request<Bytes>,
-        _can_repair: bool,
-    ) -> impl Future<Output = HttpResponse> + Send {
+    /// Serves a repair request of a corrupt member.
+    fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send {
         async { not_found() }
     }
     /// Changes or tests the witness.
@@ -199,8 +194,8 @@ impl ServedMember for NodeHandle {
         }
     }
 
-    async fn serve_repair(&self, request: Request<Bytes>, can_repair: bool) -> HttpResponse {
-        NodeHandle::serve_repair(self, request, can_repair).await
+    async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
+        NodeHandle::serve_repair(self, request).await
     }
 
     async fn command_witness(&self, command: WitnessCommand) -> Result<String, BoxError> {
@@ -230,11 +225,6 @@ impl ServedMember for NodeHandle {
     async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
         let now = self.view().mvcc.revision();
         match self.storage.hash_kv(&Meter::default(), revision).await {
-            // The caller may run either release, and would raise a CORRUPT alarm for the other
-            // one's hash.
-            Ok(hash) if hash.legacy_hash.is_some() => {
-                Err("releases differ in the hash of a revision that deletes all keys".to_owned())
-            }
             Ok(hash) => Ok((hash, now)),
             Err(NodeError::Read(MvccError::Compacted)) => {
                 Err("mvcc: required revision has been compacted".to_owned())

@@ -30,7 +30,7 @@ use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
     BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
-    ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
+    ProofKey, REPORT_PATH, WITNESS_PATH,
 };
 use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
@@ -102,7 +102,7 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     // Additional routes. Release 0.7.0 takes a member without the first for one of apply level 0.
     ("/members/apply-level", (Route::ApplyLevel, Callers::Anyone)),
     (PROOF_PATH, (Route::Proof, Callers::Anyone)),
-    // A few flags, for members that can prove nothing: those of earlier releases, and one that
+    // A few flags, for callers that can prove nothing: `etcd cluster repair`, and a member that
     // waits for disk space with its ports closed.
     ("/members/repair/health", (Route::Repair, Callers::Anyone)),
     ("/members/repair/record/*", (Route::Repair, Callers::Members)),
@@ -193,7 +193,7 @@ where
         }
     }
     let request = request.map(|body| endpoints.peers.without_pauses(body));
-    let response = respond(endpoints, remote, route, request).await;
+    let response = respond(endpoints, route, request).await;
     response.unwrap_or_else(|rejection| rejection)
 }
 
@@ -247,7 +247,7 @@ fn forbidden(
 ) -> HttpResponse {
     static LINES: LazyLock<RateLimit<u8>> = LazyLock::new(RateLimit::default);
     let text = format!("{reason}; or use mutual TLS between the members");
-    // Earlier releases poll for reports all the time, and work without them.
+    // Members poll for reports, also while they join or leave, and work without them.
     if route != Route::Report && LINES.allow(route as u8, Instant::now()).is_some() {
         tracing::warn!(
             "remote-addr" = etcd_platform::net::address_text(remote.address()),
@@ -266,7 +266,6 @@ fn forbidden(
 /// The error is the response that rejects the request.
 async fn respond<M: ServedMember>(
     endpoints: &PeerEndpoints<M>,
-    remote: &RemoteEnd,
     route: Route,
     request: Request<SnapshotBody>,
 ) -> Result<HttpResponse, HttpResponse> {
@@ -285,14 +284,9 @@ async fn respond<M: ServedMember>(
         Route::HashKv => hash_kv(member, request).await?,
         Route::Drain => drain(member, &request.map(drop)).await?,
         Route::Repair => {
-            // The proof is not confirmed: `etcd cluster repair` asks in the name of a member, with
-            // a key of its own.
-            let can_repair = remote.common_name.is_some()
-                || has_proof(request.headers())
-                || !clients_need_credentials(endpoints);
             let (head, body) = request.into_parts();
             let body = read(Request::new(body)).await?;
-            Box::pin(member.serve_repair(Request::from_parts(head, body), can_repair)).await
+            Box::pin(member.serve_repair(Request::from_parts(head, body))).await
         }
         Route::Witness => {
             check_method(&request, "POST")?;
@@ -369,7 +363,7 @@ async fn hash_kv(
 ) -> Result<HttpResponse, HttpResponse> {
     check_method(&request, "GET")?;
     check_cluster(member, &request)?;
-    // Upstream etcd and 0.4.0 would stop all writes for a mismatch.
+    // Upstream etcd would stop all writes for a mismatch.
     if member.is_read_replica() && request.uri().query() != Some(LEARNER_HASH_QUERY) {
         return Err(error(
             StatusCode::BAD_REQUEST,

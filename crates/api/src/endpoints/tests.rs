@@ -150,10 +150,6 @@ impl ServedMember for Fake {
         }
     }
 
-    async fn serve_repair(&self, _: Request<Bytes>, can_repair: bool) -> HttpResponse {
-        ok(JSON, can_repair.to_string())
-    }
-
     fn raft_status(&self) -> Value {
         json!({ "id": "1" })
     }
@@ -789,28 +785,4 @@ async fn a_browser_gets_no_raft_messages_whatever_it_claims_to_be() {
     let request = request.body(Empty::<Bytes>::new()).unwrap();
     let response = ask_peer(&peer_endpoints(Fake::default()), request).await;
     assert_eq!(response.status(), 403);
-}
-
-/// An earlier release would stop for a rebuild, and then be refused the database.
-#[tokio::test]
-async fn no_repair_is_offered_to_a_caller_that_lacks_a_required_proof() {
-    for (clients_need_certificates, is_signed, expected) in [
-        (false, false, "true"),
-        (true, false, "false"),
-        (true, true, "true"),
-    ] {
-        let endpoints = PeerEndpoints {
-            clients_need_certificates,
-            ..peer_endpoints(Fake::default())
-        };
-        let request = Request::get("/members/repair/health");
-        let mut request = request.body(Empty::<Bytes>::new()).unwrap();
-        if is_signed {
-            let key = etcd_member::node::ProofKey::own();
-            key.sign(request.headers_mut(), MemberId(1), "http://a:1");
-        }
-        let response = ask_peer(&endpoints, request).await;
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        assert_eq!(body, expected);
-    }
 }

@@ -164,7 +164,7 @@ impl Reads {
     /// are one.
     pub(super) fn ask_for_follower(&mut self, request: Message, is_quorum: bool, view: &View) {
         let context = request.entries.first().map_or(&[][..], |entry| &entry.data);
-        // Contexts of etcd and of earlier releases are shorter.
+        // Contexts of upstream etcd are shorter.
         let is_of_term = Context::decode(context)
             .is_some_and(|it| (it.member, it.term) == (request.from, view.term));
         if is_quorum && is_of_term && view.committed_in_term {

@@ -58,7 +58,7 @@ pub use etcd_core::reaction::disk_space::SpaceState;
 pub use etcd_witness::REVOKED_TOKEN;
 pub use handle::NodeHandle;
 pub use leases::{LeaseLeft, Leases};
-pub use proof::{PROOF_PATH, ProofKey, has_proof};
+pub use proof::{PROOF_PATH, ProofKey};
 pub use reads::frozen_view::FrozenView;
 pub use reads::read_pool::LongRead;
 pub use repair::offline::{

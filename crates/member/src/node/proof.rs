@@ -77,11 +77,6 @@ impl ProofKey {
     }
 }
 
-/// Whether a request has a proof, confirmed or not. Those of earlier releases have none.
-pub fn has_proof(headers: &HeaderMap) -> bool {
-    headers.contains_key(PROOF)
-}
-
 /// What a request claims.
 pub(crate) struct Proof<'a> {
     pub(crate) from: MemberId,

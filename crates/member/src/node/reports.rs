@@ -18,8 +18,7 @@ use etcd_platform::net::ConnectError;
 
 /// Where other members ask for it.
 pub const REPORT_PATH: &str = "/members/report";
-/// Omits the metrics, which would be most of an idle cluster's traffic. Earlier releases ignore the
-/// query.
+/// Omits the metrics, which would be most of an idle cluster's traffic.
 pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;

@@ -177,7 +177,7 @@ impl Storage {
             &shared.values,
         )?;
         shared.v2_keys.follow_snapshot(message.get_snapshot());
-        // A leader of an earlier release may have sent a wrong one.
+        // Raft's configuration has no other source than the membership.
         message
             .mut_snapshot()
             .mut_metadata()

@@ -1,5 +1,4 @@
-//! Keeps leader changes safe in clusters with members that run upstream etcd or earlier releases
-//! (ADR 40, 41).
+//! Keeps leader changes safe in clusters with members that run upstream etcd (ADR 40, 41).
 //!
 //! Feature bits in messages tell a follower whether it may bind proposals to its leader's term, and
 //! whether that leader is *settled*: no earlier one can still renew leases for longer than the

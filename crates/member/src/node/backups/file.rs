@@ -13,7 +13,7 @@ use etcd_core::backups::BackupTable;
 
 /// The file's name in the member's directory.
 pub(super) const NAME: &str = "backup-reports";
-/// More than the size of a full table. Earlier releases read no more either.
+/// More than the size of a full table.
 const BYTES_MAX: usize = 128 << 10;
 
 /// The table as of `now`; empty if there is no file.

@@ -74,7 +74,7 @@ enum RepairError {
     Alone,
     /// The database was rebuilt recently.
     Repeated,
-    /// The other members run etcd or an earlier release.
+    /// The other members run upstream etcd.
     Unsupported,
     /// All peers failed; holds the last error of each.
     Peers(String),

@@ -1,5 +1,5 @@
-//! The requests of a corrupt member to the others, on their peer ports. etcd and earlier releases
-//! respond with 404.
+//! The requests of a corrupt member to the others, on their peer ports. Upstream etcd responds
+//! with 404.
 
 use std::io;
 use std::time::Duration;
@@ -47,14 +47,14 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct DiskHealth {
     pub(crate) is_full: bool,
     pub(crate) is_corrupt: bool,
-    /// False for members that know none of these requests, or need a proof that the sender lacks.
+    /// False for upstream etcd, which knows none of these requests.
     pub(crate) can_repair: bool,
     pub(crate) is_leader: bool,
     pub(crate) has_witness: bool,
     pub(crate) can_use_witness: bool,
     /// Without the member that asks, this one is not connected to a majority of the voters.
     pub(crate) needs_sender: bool,
-    /// The voters that it is connected to. etcd and releases before 0.4.0 do not say.
+    /// The voters that it is connected to. Upstream etcd does not say.
     pub(crate) connected: Option<Vec<u64>>,
 }
 
@@ -192,8 +192,6 @@ impl RepairClient {
             is_leader: health.is_leader,
             connected: match &health.connected {
                 Some(ids) => ids.iter().copied().map(MemberId).collect(),
-                None if health.needs_sender => Vec::new(),
-                None if health.is_leader => voters.clone(),
                 None => healths.iter().map(|(id, _)| *id).collect(),
             },
             wins_witness: self.wins_witness(health),

@@ -21,8 +21,7 @@ use etcd_platform::net::response::{HttpResponse, JSON, error, not_found, ok};
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 impl NodeHandle {
-    /// `can_repair`: whether the sender can expect its requests for data to be served.
-    pub async fn serve_repair(&self, request: Request<Bytes>, can_repair: bool) -> HttpResponse {
+    pub async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
         let (identity, headers) = (self.identity(), request.headers());
         if number(headers, &protocol::CLUSTER_ID, 16) != Some(identity.cluster_id.0) {
             return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
@@ -43,7 +42,7 @@ impl NodeHandle {
                 let reason = "the sender is not a member of this cluster, or has other data";
                 return error(StatusCode::FORBIDDEN, reason);
             }
-            (&Method::GET, protocol::HEALTH) => self.disk_health(from, can_repair),
+            (&Method::GET, protocol::HEALTH) => self.disk_health(from),
             (&Method::GET, protocol::DATABASE) => self.database().await,
             (&Method::GET, path) => match revision(path) {
                 Some(revision) => self.record(revision).await,
@@ -54,7 +53,7 @@ impl NodeHandle {
         served.unwrap_or_else(|reason| error(StatusCode::SERVICE_UNAVAILABLE, reason))
     }
 
-    fn disk_health(&self, sender: Option<u64>, can_repair: bool) -> Result<HttpResponse, BoxError> {
+    fn disk_health(&self, sender: Option<u64>) -> Result<HttpResponse, BoxError> {
         let membership = self.view().membership.clone();
         let voters = membership.voter_ids();
         let own = self.identity().member_id;
@@ -62,7 +61,7 @@ impl NodeHandle {
         let health = DiskHealth {
             is_full: self.shared.disk_space.state().is_full,
             is_corrupt: self.shared.repairs.state().database_corruption.is_some(),
-            can_repair,
+            can_repair: true,
             is_leader: self.status().leader == self.identity().member_id.0,
             has_witness: self.witness().is_some(),
             can_use_witness: self.can_use_witness(),

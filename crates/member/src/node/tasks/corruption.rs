@@ -359,9 +359,7 @@ async fn ask_members(
                 "failed hash kv request"
             );
         });
-        // An earlier release has another hash for the same data.
-        let is_comparable = |it: &PeerHash| Some(it.hash.hash) != ours.legacy_hash;
-        (MemberId(member.id), response.ok().filter(is_comparable))
+        (MemberId(member.id), response.ok())
     }))
     .await
 }

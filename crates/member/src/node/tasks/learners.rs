@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::node::reports::{BACKUPS_REPORT_URI, REPORT_PATH};
+use crate::node::reports::BACKUPS_REPORT_URI;
 use crate::node::shared::Shared;
 use etcd_base::types::MemberId;
 use etcd_core::learner_lag::LearnerLag;
@@ -66,12 +66,6 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 async fn revision_of(shared: &Shared, learner: &Member) -> Option<i64> {
     // Only a connected member is known to have this cluster's history.
     shared.peers.connected_since(MemberId(learner.id))?;
-    // Up to 0.4.0, only the full report has the status.
-    for uri in [BACKUPS_REPORT_URI, REPORT_PATH] {
-        let report = timeout(TIMEOUT, shared.ask_for_report(learner, uri)).await;
-        if let Some(status) = report.ok()?.ok()?.status {
-            return Some(status.header?.revision);
-        }
-    }
-    None
+    let report = timeout(TIMEOUT, shared.ask_for_report(learner, BACKUPS_REPORT_URI)).await;
+    Some(report.ok()?.ok()?.status?.header?.revision)
 }

@@ -38,8 +38,7 @@ pub(crate) async fn run(shared: Arc<Shared>, renewals: mpsc::Receiver<Renewal>) 
     merge(renewals, |leases| ask_leader(&shared, &unsupported, leases)).await;
 }
 
-/// `unsupported` has the last leader and term that lacked the path: upstream etcd, or an earlier
-/// release.
+/// `unsupported` has the last leader and term that lacked the path, as upstream etcd does.
 async fn ask_leader(
     shared: &Shared,
     unsupported: &Mutex<Option<(u64, u64)>>,

@@ -126,7 +126,7 @@ async fn end_alarms(proposals: &Proposals, quota_bytes: i64, commits: &mut Commi
             source = AlarmSource::AbsentMember;
         }
         let size_bytes = shared.view().size_bytes;
-        // A learner may have raised its alarm with an earlier release.
+        // A learner raises no alarm, but may have one from upstream etcd or from old data.
         let has_space = !shared.is_voter()
             || has_room(size_bytes, quota_bytes) && !shared.disk_space.blocks_writes();
         if space_alarm::judge(source, has_space, shared.is_leader()) == AlarmVerdict::Disarm {

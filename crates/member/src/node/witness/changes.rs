@@ -42,8 +42,7 @@ pub enum WitnessCommand {
     Unfit(u64, String),
     /// Between members: fails if the settings would add the witness again.
     MayRemove,
-    /// Between members: fails at 0.2.0+d6e76ab, whose tests pass on stores with which it cannot
-    /// fail over.
+    /// Does nothing. Release 0.7.0 sends it to every member before it adds a witness.
     MayAdd,
     /// Fails unless this member can read and write the witness now.
     Probe,
@@ -283,7 +282,6 @@ impl NodeHandle {
         if membership.downgrade().enabled {
             return Err("a downgrade is in progress: run etcdctl downgrade cancel first".into());
         }
-        self.ask_all(&WitnessCommand::MayAdd).await?;
         self.ask_all(&WitnessCommand::Test(url.to_owned(), None))
             .await?;
         // Objects are never deleted, so a new one is not that of another cluster with the same ID.
@@ -399,13 +397,12 @@ impl NodeHandle {
         let reason = match asked {
             Ok(response) if response.status() == StatusCode::OK => return Ok(()),
             Ok(response) if response.status() == StatusCode::NOT_FOUND => {
-                "it runs upstream etcd or an earlier release, which does not support a witness: upgrade it".to_owned()
-            }
-            Ok(response) if response.status() == StatusCode::BAD_REQUEST => {
-                "it runs an earlier release: upgrade it first".to_owned()
+                "it runs upstream etcd, which does not support a witness: upgrade it".to_owned()
             }
             Ok(response) => String::from_utf8_lossy(response.body()).trim().to_owned(),
-            Err(error) => format!("it is unreachable ({error}): start it, or remove it from the cluster"),
+            Err(error) => {
+                format!("it is unreachable ({error}): start it, or remove it from the cluster")
+            }
         };
         Err(format!("member {} ({:x}): {reason}", member.name, member.id).into())
     }

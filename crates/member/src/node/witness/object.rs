@@ -34,7 +34,7 @@ struct StoredRecord {
     mark_term: u64,
     mark_index: u64,
     holder: u64,
-    /// Its term and index. 0.2.0+d6e76ab ignores this field, and drops it.
+    /// Its term and index. Records of 0.2.0+d6e76ab lack this field.
     #[serde(default)]
     takeover: (u64, u64),
 }
