@@ -23,7 +23,7 @@ use crate::node::passwords::Passwords;
 use crate::node::proof::ConfirmedProofs;
 use crate::node::queue::Sender;
 use crate::node::reads::read_pool::ReadPool;
-use crate::node::repair::state::Repairs;
+use crate::node::repair::state::RepairTracker;
 use crate::node::settings::{Identity, Settings};
 use crate::node::threads::apply::status::ApplyStatus;
 use crate::node::threads::checkpoint::status::CheckpointStatus;
@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     pub(crate) corruption: Arc<Corruption>,
     /// Reads the last checkpoint.
     pub(crate) reader: Reader,
-    pub(crate) repairs: Arc<Repairs>,
+    pub(crate) repairs: Arc<RepairTracker>,
     pub(crate) disk_space: DiskSpace,
     pub(crate) raft: Sender<RaftInput>,
     /// The transport to the other members.

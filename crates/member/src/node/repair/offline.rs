@@ -40,7 +40,7 @@ use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::repair::protocol::{self, MEMBERS_BYTES_MAX, RepairClient, collect, number};
 use crate::node::repair::rebuild::{Rebuild, log_start, set_member_aside};
 use crate::node::repair::state::{
-    RepairKind, RepairRequest, RepairState, Repairs, Replacement, suffix,
+    RepairKind, RepairRequest, RepairState, RepairTracker, Replacement, suffix,
 };
 use crate::node::settings::{AutoRepair, Settings};
 use crate::node::startup::bootstrap::Bootstrap;
@@ -565,7 +565,7 @@ impl Repairer {
     }
 
     fn record(&self, kind: RepairKind, details: &str) {
-        let repairs = Repairs::open(self.disk.clone(), &self.settings.member_dir);
+        let repairs = RepairTracker::open(self.disk.clone(), &self.settings.member_dir);
         repairs.repaired(kind, details);
         repairs
             .update(|state| (state.database_corruption, state.has_corrupt_values) = (None, false));

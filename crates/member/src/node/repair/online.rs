@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::node::error::{Diagnosis, Failure, NodeError};
 use crate::node::handle::NodeHandle;
 use crate::node::repair::scrub;
-use crate::node::repair::state::{RepairKind, RepairState, Repairs, now, suffix};
+use crate::node::repair::state::{RepairKind, RepairState, RepairTracker, now, suffix};
 use crate::node::repair::unreadable::UnreadableBlocks;
 use crate::node::settings::AutoRepair;
 use crate::node::shared::Shared;
@@ -123,7 +123,7 @@ fn is_enabled(shared: &Shared) -> bool {
 /// of that, requests a rebuild and returns the diagnosis. Blocks.
 pub(crate) fn fatal_corruption(
     reader: &Reader,
-    repairs: &Repairs,
+    repairs: &RepairTracker,
     error: Option<&BoxError>,
 ) -> Option<Diagnosis> {
     let reason = match (reader.failure(), error.and_then(|it| it.downcast_ref())) {

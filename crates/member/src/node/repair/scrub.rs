@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::node::error::Diagnosis;
-use crate::node::repair::state::{RepairKind, Repairs};
+use crate::node::repair::state::{RepairKind, RepairTracker};
 use crate::node::settings::AutoRepair;
 use crate::node::storage::Storage;
 use etcd_base::disk::RealDisk;
@@ -23,7 +23,7 @@ const BACKGROUND_PAUSES: u32 = 19;
 const AWAITED_PAUSES: u32 = 1;
 
 #[derive(Clone, Copy)]
-struct Throttle<'a>(&'a Repairs);
+struct Throttle<'a>(&'a RepairTracker);
 
 impl Throttle<'_> {
     /// Runs a step on a blocking thread, and pauses.

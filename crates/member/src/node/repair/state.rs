@@ -107,7 +107,7 @@ pub(crate) fn suffix() -> String {
 }
 
 /// The repair state of a process.
-pub(crate) struct Repairs {
+pub(crate) struct RepairTracker {
     disk: Arc<dyn Disk>,
     member_dir: PathBuf,
     state: Mutex<RepairState>,
@@ -121,7 +121,7 @@ pub(crate) struct Repairs {
     pub(crate) raising_alarm: tokio::sync::RwLock<()>,
     /// Number of callers that wait for a scrub.
     pub(crate) waiting: AtomicU64,
-    /// See [`Repairs::is_current`].
+    /// See [`RepairTracker::is_current`].
     is_current: AtomicBool,
     pub(crate) is_log_suspect: AtomicBool,
     /// Whether a member has not responded to the last fetch of a value that found no copy.
@@ -133,7 +133,7 @@ pub(crate) struct Repairs {
     pub(crate) count: AtomicU64,
 }
 
-impl Repairs {
+impl RepairTracker {
     pub(crate) fn open(disk: Arc<dyn Disk>, member_dir: &Path) -> Self {
         let state = RepairState::load(&*disk, member_dir);
         publish(&state);
@@ -159,7 +159,7 @@ impl Repairs {
         self.state.lock().clone()
     }
 
-    /// Changes the state in memory; see [`Repairs::save`].
+    /// Changes the state in memory; see [`RepairTracker::save`].
     pub(crate) fn update(&self, change: impl FnOnce(&mut RepairState)) {
         let mut state = self.state.lock();
         change(&mut state);

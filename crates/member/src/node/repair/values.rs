@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
 use crate::node::repair::protocol::{RECORD, RepairClient};
-use crate::node::repair::state::Repairs;
+use crate::node::repair::state::RepairTracker;
 use crate::node::settings::{AutoRepair, Identity, Settings};
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_base::types::Revision;
@@ -50,7 +50,7 @@ pub(crate) struct ValueFetcher {
     client: RepairClient,
     /// Weak, because the state refers to the database, and that to this.
     published: Weak<ApplyStatus>,
-    repairs: Arc<Repairs>,
+    repairs: Arc<RepairTracker>,
     fetches: Arc<Semaphore>,
     /// Until when the runtime's threads, the apply thread and others do not fetch.
     backoff: Mutex<[Option<Instant>; 3]>,
@@ -73,7 +73,7 @@ impl ValueFetcher {
         identity: &Identity,
         directory_ids: &DirectoryIds,
         published: &Arc<ApplyStatus>,
-        repairs: &Arc<Repairs>,
+        repairs: &Arc<RepairTracker>,
     ) -> Self {
         // A connection does not outlast the runtime that has opened it.
         let http = HttpClient::new(HttpOptions {

@@ -16,7 +16,7 @@ use crate::node::messages::{RaftDriver, Renewal, Responses};
 use crate::node::passwords::Passwords;
 use crate::node::queue::queue;
 use crate::node::reads::read_pool::ReadPool;
-use crate::node::repair::state::Repairs;
+use crate::node::repair::state::RepairTracker;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
@@ -146,7 +146,7 @@ pub(crate) fn assemble(
     let host: Arc<dyn Host> = simulated_host.unwrap_or_else(|| Arc::new(peers.clone()));
     host.set_members(&opened.known_members);
     let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
-    let repairs = Arc::new(Repairs::open(disk.clone(), &settings.member_dir));
+    let repairs = Arc::new(RepairTracker::open(disk.clone(), &settings.member_dir));
     if settings.bootstrap.is_some() {
         repairs.update(|state| state.has_raised_no_alarm = true);
     }

@@ -9,7 +9,6 @@ pub(crate) mod full_disk;
 pub(crate) mod inbox;
 pub(crate) mod learners;
 pub(crate) mod lease_clock;
-pub(crate) mod member_requests;
 pub(crate) mod objections;
 pub(crate) mod promotion;
 pub(crate) mod renewals;

@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::node::messages::Renewal;
+use crate::node::peer_client::{protobuf_request, while_leading};
 use crate::node::shared::Shared;
-use crate::node::tasks::member_requests::{protobuf_request, while_leading};
 use etcd_base::pb::Renewals;
 use etcd_base::types::MemberId;
 

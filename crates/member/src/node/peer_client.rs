@@ -143,7 +143,7 @@ pub(crate) fn protobuf_request(path: &'static str, message: &impl Message) -> Re
 }
 
 /// The response of a leader; `None` if it is no longer the leader before it responds.
-pub(super) async fn while_leading<R>(
+pub(crate) async fn while_leading<R>(
     leader: u64,
     mut changes: watch::Receiver<u64>,
     asking: impl Future<Output = R>,
