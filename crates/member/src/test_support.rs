@@ -100,12 +100,17 @@ pub fn put(key: &str, value: &str) -> Command {
 /// proposes them in turn.
 pub fn divert_forwarded(node: &NodeHandle) -> impl Fn(&mut Message) + use<> {
     let (diversion, diverted) = crate::node::diversion(node.identity().member_id);
-    tokio::spawn(crate::node::propose_diverted(node.shared.clone(), diverted));
-    let published = node.shared.published.clone();
+    tokio::spawn(crate::node::propose_diverted(
+        node.proposals.clone(),
+        node.admission.clone(),
+        node.request_timeout(),
+        diverted,
+    ));
+    let published = node.observer.published.clone();
     move |message| diversion.start(diversion.divert(message, &published))
 }
 
 /// Makes a member report that it is applying an expensive entry.
 pub fn pretend_expensive_entry(node: &NodeHandle) {
-    node.shared.published.pretend_expensive_entry();
+    node.observer.published.pretend_expensive_entry();
 }

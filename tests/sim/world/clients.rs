@@ -119,7 +119,7 @@ impl World {
                 }
             }
             Reader::Client(client, operation, _) => self.client_gives_up(client, operation),
-            // A deposed leader asks its successor, as `NodeHandle::keep_alive` does.
+            // A deposed leader asks its successor, as `Leases::keep_alive` does.
             Reader::LeaseHolder(holder, called, term)
                 if may_read && status.role == Role::Leader && status.term == term =>
             {

@@ -71,7 +71,7 @@ impl World {
         self.propose(at, request, data, Writer::Nobody);
     }
 
-    /// As `NodeHandle::keep_alive`.
+    /// As `Leases::keep_alive`.
     pub(super) fn renew(&mut self, id: u64, holder: u64, called: Micros, is_confirmed: bool) {
         let lease = self.lease_holders.get(&holder).and_then(|it| it.lease);
         let (Some(lease), Some(up)) = (lease, self.up(id)) else {

@@ -178,7 +178,9 @@ impl World {
         match &applied.effect {
             Some(Effect::LoggedIn { token, .. }) => up.tokens.push((entry.index, token.clone())),
             Some(Effect::TokensEnded(_)) => self.password_changes.extend([entry.index]),
-            Some(Effect::CompactionScheduled { .. }) if up.pipeline.node.corrupt_values() > 0 => {
+            Some(Effect::CompactionScheduled { .. })
+                if up.pipeline.node.repairs.corrupt_values() > 0 =>
+            {
                 self.reach("compaction_with_lost_records")
             }
             Some(Effect::ConfigurationDecided(change)) if is_accepted => {

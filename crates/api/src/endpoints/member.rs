@@ -10,7 +10,7 @@ use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
 use etcd_core::auth::Right;
 use etcd_core::mvcc::{KvHash, MvccError};
-use etcd_member::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role, WitnessCommand};
+use etcd_member::node::{LeaseLeft, Meter, Node, NodeError, NodeHandle, Role, WitnessCommand};
 use etcd_platform::net::response::{HttpResponse, not_found};
 
 /// The member as seen by the HTTP endpoints. Implemented by the node, and by a stub in tests.
@@ -115,7 +115,7 @@ impl ServedMember for NodeHandle {
     }
 
     fn is_read_replica(&self) -> bool {
-        NodeHandle::is_read_replica(self)
+        Node::is_read_replica(self)
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {
@@ -154,7 +154,7 @@ impl ServedMember for NodeHandle {
     }
 
     async fn verify_sender(&self, headers: &HeaderMap) -> Result<(), String> {
-        NodeHandle::verify_sender(self, headers).await
+        self.senders.verify(headers).await
     }
 
     async fn is_root(&self, kind: &TokenKind, token: &HeaderValue) -> bool {
@@ -167,15 +167,15 @@ impl ServedMember for NodeHandle {
         learner: MemberId,
         token: Option<&HeaderValue>,
     ) -> Result<(), NodeError> {
-        self.promote_learner(learner, token).await
+        self.members.promote_learner(learner, token).await
     }
 
     async fn drain_own_clients(&self) {
-        NodeHandle::drain_own_clients(self).await;
+        self.drain.drain_own_clients().await;
     }
 
     async fn pause_writes_for_removal(&self, leaving: MemberId) {
-        NodeHandle::pause_writes_for_removal(self, leaving).await;
+        self.drain.pause_writes_for_removal(leaving).await;
     }
 
     fn is_downgrading(&self) -> bool {
@@ -183,7 +183,7 @@ impl ServedMember for NodeHandle {
     }
 
     fn report(&self) -> MemberReport {
-        NodeHandle::report(self)
+        Node::report(self)
     }
 
     fn backups_report(&self) -> MemberReport {
@@ -195,11 +195,11 @@ impl ServedMember for NodeHandle {
     }
 
     async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
-        NodeHandle::serve_repair(self, request).await
+        self.repair_server.serve(request).await
     }
 
     async fn command_witness(&self, command: WitnessCommand) -> Result<String, BoxError> {
-        NodeHandle::command_witness(self, command).await
+        self.witness.execute(command).await
     }
 
     fn raft_status(&self) -> Value {

@@ -185,7 +185,7 @@ impl Following {
             if applied.0 < first_index {
                 continue;
             }
-            if self.node.is_entry_unreadable(first_index) {
+            if self.node.repairs.is_entry_unreadable(first_index) {
                 return Err(not_in_log(first_index));
             }
             let mut log = self.log;
@@ -198,7 +198,7 @@ impl Following {
                 // The archiver then uses another member, or a new snapshot.
                 Err(error) if error.is_corruption() => {
                     tracing::warn!(%error, "failed to read entries for an archiver");
-                    self.node.suspect_log(applied.0);
+                    self.node.repairs.suspect_log(applied.0);
                     None
                 }
                 read => read.map_err(|error| status::failed(&error))?,

@@ -109,6 +109,7 @@ impl Server {
         let credentials = Credentials::of(context);
         let promoted = self
             .node
+            .members
             .promote_learner(MemberId(request.id), credentials.token());
         promoted.await?;
         Ok(MemberPromoteResponse {
@@ -123,7 +124,7 @@ impl Server {
         change: ConfigurationChange,
     ) -> Result<(), Status> {
         self.caller(context).await?;
-        Ok(self.node.change_members(change).await?)
+        Ok(self.node.members.change(change).await?)
     }
 
     fn members(&self) -> Vec<WireMember> {

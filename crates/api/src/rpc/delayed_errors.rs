@@ -66,6 +66,6 @@ impl Server {
     }
 
     fn is_repairable(&self, error: &Status) -> bool {
-        error.code() == Code::DataLoss && self.node.expects_repair()
+        error.code() == Code::DataLoss && self.node.repairs.expects_repair()
     }
 }

@@ -111,7 +111,7 @@ impl Server {
     ) -> Result<ScrubResponse, Status> {
         self.admit_learner(context)?;
         self.caller(context).await?;
-        let scrubbed = self.node.scrub().await;
+        let scrubbed = self.node.repairs.scrub().await;
         Ok(ScrubResponse {
             header: self.header(),
             ..scrubbed.map_err(|error| status::failed(&*error))?
@@ -182,7 +182,7 @@ impl Server {
             return Err(status::bad_leader_transferee());
         }
         if target.0 != status.leader {
-            self.node.transfer_leader(target).await?;
+            self.node.members.transfer_leader(target).await?;
         }
         Ok(MoveLeaderResponse { header: None })
     }

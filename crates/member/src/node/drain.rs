@@ -1,16 +1,19 @@
 //! Drains a member before it is removed: its clients fail over to other members first. A removed
 //! member receives no more results, so its in-flight requests would fail.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
+use crate::node::observer::Observer;
+use crate::node::peer_client::PeerClient;
 use crate::node::threads::raft::status::Role;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 
@@ -28,40 +31,66 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Grace period for the open connections of a member that has begun to refuse new ones.
 const CONNECTION_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
-impl NodeHandle {
+#[derive(Clone)]
+pub struct Drain {
+    observer: Arc<Observer>,
+    proposals: Arc<Proposals>,
+    client: Arc<PeerClient>,
+    /// Each gets its response when the in-flight calls of this member have finished.
+    requests: mpsc::Sender<oneshot::Sender<()>>,
+}
+
+impl Drain {
+    pub(crate) fn new(
+        observer: Arc<Observer>,
+        proposals: Arc<Proposals>,
+        client: Arc<PeerClient>,
+        requests: mpsc::Sender<oneshot::Sender<()>>,
+    ) -> Self {
+        Self {
+            observer,
+            proposals,
+            client,
+            requests,
+        }
+    }
+
     /// Drains the clients of a member. Returns when their requests have finished.
     pub(crate) async fn drain_clients(&self, id: MemberId) {
-        let membership = self.view().membership.clone();
+        let membership = self.observer.view().membership.clone();
         let Some(member) = membership.member(id) else {
             return;
         };
-        if id == self.identity().member_id {
+        if id == self.observer.id() {
             return self.drain_own_clients().await;
         }
-        if self.peers().connected_since(id).is_none() {
+        if self.observer.connected_since(id).is_none() {
             return;
         }
-        let Some(request) = self.drain(DRAIN_PATH.to_owned()) else {
+        let Some(request) = self.request(DRAIN_PATH.to_owned()) else {
             return;
         };
-        let asking = self.shared.ask(member, &request);
+        let asking = self.client.ask(member, &request);
         match timeout(DRAIN_TIMEOUT, asking).await {
             // Upstream etcd does not support this request. Its learners have no writes to finish.
             Ok(Ok(responder))
                 if responder.status() == StatusCode::NOT_FOUND && !member.is_learner => {}
             _ => return,
         }
-        if self.status().role == Role::Leader {
+        if self.observer.status().role == Role::Leader {
             self.pause_writes_for_removal(id).await;
-        } else if let Some(request) = self.drain(format!("{DRAIN_PATH}/{}", id.0)) {
-            let asking = self.shared.ask_leader(&request, |_| true);
+        } else if let Some(request) = self.request(format!("{DRAIN_PATH}/{}", id.0)) {
+            let asking = self.client.ask_leader(&request, |_| true);
             let _ = timeout(DRAIN_TIMEOUT, asking).await;
         }
     }
 
-    fn drain(&self, path: String) -> Option<Request<Bytes>> {
+    fn request(&self, path: String) -> Option<Request<Bytes>> {
         let request = Request::post(path)
-            .header("x-etcd-cluster-id", self.identity().cluster_id.to_string())
+            .header(
+                "x-etcd-cluster-id",
+                self.observer.identity.cluster_id.to_string(),
+            )
             .body(Bytes::new());
         request.ok()
     }
@@ -69,16 +98,9 @@ impl NodeHandle {
     /// Drains the clients of this member. Returns when their requests have finished.
     pub async fn drain_own_clients(&self) {
         let (done, ended) = oneshot::channel();
-        if self.shared.drains.send(done).await.is_ok() {
+        if self.requests.send(done).await.is_ok() {
             let _ = ended.await;
         }
-    }
-
-    /// Fails the calls that wait for the cluster, which a removed member never hears from again.
-    /// Reads that have begun continue.
-    pub fn stop_consensus(&self) {
-        // If the inbox is full, the calls end at their timeout.
-        let _ = self.proposals.send(RaftInput::Stop);
     }
 
     /// Lets in-flight requests finish on a member that is about to be removed and cannot drain:
@@ -86,7 +108,7 @@ impl NodeHandle {
     /// leader therefore pauses writes proposed by other members. Clients then wait on a remaining
     /// member, not on the leaving one, until that one has exited.
     pub async fn pause_writes_for_removal(&self, leaving: MemberId) {
-        let membership = self.view().membership.clone();
+        let membership = self.observer.view().membership.clone();
         let Some(member) = membership.member(leaving).cloned() else {
             return;
         };
@@ -103,10 +125,10 @@ impl NodeHandle {
             "pausing writes to drain a member that is being removed"
         );
         sleep(CALL_GRACE_PERIOD).await;
-        let handle = self.clone();
+        let drain = self.clone();
         tokio::spawn(async move {
-            let _ = timeout(HOLD_MAX, handle.until_gone(&member)).await;
-            let _ = handle.proposals.send(RaftInput::ReleaseWrites);
+            let _ = timeout(HOLD_MAX, drain.until_gone(&member)).await;
+            let _ = drain.proposals.send(RaftInput::ReleaseWrites);
             tracing::info!("leaving-member-id" = %leaving, "resumed writes");
         });
     }
@@ -117,7 +139,7 @@ impl NodeHandle {
         let Ok(request) = request else {
             return;
         };
-        while self.shared.ask(member, &request).await.is_ok() {
+        while self.client.ask(member, &request).await.is_ok() {
             sleep(POLL_INTERVAL).await;
         }
         sleep(CONNECTION_GRACE_PERIOD).await;

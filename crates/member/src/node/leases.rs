@@ -18,13 +18,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::StatusCode;
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::writes::proposals::Proposals;
 use crate::node::error::NodeError;
+use crate::node::lease_state::LeaseState;
 use crate::node::messages::Renewal;
-use crate::node::peer_client::protobuf_request;
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::peer_client::{PeerClient, protobuf_request};
 use crate::node::storage::Storage;
 use crate::node::tasks::renewals::LEASES_PER_CALLER_MAX;
 use crate::node::threads::raft::status::Role;
@@ -36,8 +37,8 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::LeaseId;
 use etcd_core::auth::{Access, AuthError, Caller, Right};
-use etcd_core::lease::{Expiry, Lease, checkpoint_request};
-use etcd_core::machine::{ApplyError, Command, Response};
+use etcd_core::lease::{Expiry, Lease};
+use etcd_core::machine::ApplyError;
 use etcd_platform::metrics;
 
 /// Leases whose keys are checked in one step; writes wait meanwhile.
@@ -64,17 +65,33 @@ pub struct LeaseLeft {
 }
 
 pub struct Leases {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) proposals: Proposals,
+    observer: Arc<Observer>,
+    proposals: Arc<Proposals>,
     storage: Arc<Storage>,
+    client: Arc<PeerClient>,
+    lease_state: Arc<LeaseState>,
+    renewals: mpsc::Sender<Renewal>,
+    heartbeat_interval: Duration,
 }
 
 impl Leases {
-    pub(crate) fn new(proposals: Proposals, storage: Arc<Storage>) -> Self {
+    pub(crate) fn new(
+        observer: Arc<Observer>,
+        proposals: Arc<Proposals>,
+        storage: Arc<Storage>,
+        client: Arc<PeerClient>,
+        lease_state: Arc<LeaseState>,
+        renewals: mpsc::Sender<Renewal>,
+        heartbeat_interval: Duration,
+    ) -> Self {
         Self {
-            shared: proposals.shared.clone(),
+            observer,
             proposals,
             storage,
+            client,
+            lease_state,
+            renewals,
+            heartbeat_interval,
         }
     }
 
@@ -87,7 +104,7 @@ impl Leases {
         lease: Option<LeaseId>,
     ) -> Result<(), NodeError> {
         if self
-            .shared
+            .observer
             .view()
             .auth
             .check_right(caller, Right::Root)
@@ -96,7 +113,7 @@ impl Leases {
             return Ok(());
         }
         if let Some(lease) = lease {
-            let zones = self.shared.lease_zones.read();
+            let zones = self.lease_state.zones.read();
             let checked = zones
                 .as_ref()
                 .map_or(Ok(()), |zones| zones.check(caller, access, lease));
@@ -122,35 +139,33 @@ impl Leases {
     /// 50,000 at once.
     pub async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
         loop {
-            if self.shared.raft_status.role() != Role::Leader {
+            if self.observer.raft_status.role() != Role::Leader {
                 if let Some(ttls) = self.keep_alive_merged(leases).await {
                     return Ok(ttls);
                 }
                 return Box::pin(self.ask_to_keep_alive(leases)).await;
             }
-            let (led_term, term) = (
-                self.shared.raft_status.led_term(),
-                self.shared.published.term(),
-            );
+            let led_term = self.observer.raft_status.led_term();
+            let term = self.observer.published.term();
             let began = Instant::now();
             let (ttls, checkpointed) = self.renew(leases);
             if !checkpointed.is_empty() {
                 match Box::pin(self.clear_checkpoints(led_term, &checkpointed)).await {
                     Ok(()) => {}
-                    Err(_) if self.shared.raft_status.led_term() != led_term => continue,
+                    Err(_) if self.observer.raft_status.led_term() != led_term => continue,
                     Err(error) => return Err(error),
                 }
             }
-            if !self.shared.raft_status.is_sole_leader() {
+            if !self.observer.raft_status.is_sole_leader() {
                 // Renewals only count if this member was still the leader: a later leader restarts
                 // the TTL of all leases. Its lease clock starts with the first entry of its term.
                 let needs_state = term != led_term || ttls.contains(&0);
                 let proof = Box::pin(self.prove_leadership(needs_state)).await;
-                if self.shared.raft_status.led_term() != led_term {
+                if self.observer.raft_status.led_term() != led_term {
                     continue;
                 }
                 proof?;
-                if self.shared.published.term() != term || led_term != term {
+                if self.observer.published.term() != term || led_term != term {
                     continue;
                 }
             }
@@ -167,7 +182,7 @@ impl Leases {
                 let has_waited = Box::pin(self.revoked(led_term, leases, &ttls)).await;
                 // The other leases have aged meanwhile. And the next leader restarts the TTL of one
                 // that has not been revoked.
-                if has_waited && renewed > 0 || self.shared.raft_status.led_term() != led_term {
+                if has_waited && renewed > 0 || self.observer.raft_status.led_term() != led_term {
                     continue;
                 }
             }
@@ -180,10 +195,7 @@ impl Leases {
     async fn keep_alive_merged(&self, leases: &[LeaseId]) -> Option<Vec<i64>> {
         let leases = (leases.len() <= LEASES_PER_CALLER_MAX).then(|| leases.to_vec())?;
         let (responder, response) = oneshot::channel();
-        self.shared
-            .renewals
-            .try_send(Renewal { leases, responder })
-            .ok()?;
+        self.renewals.try_send(Renewal { leases, responder }).ok()?;
         response.await.ok()
     }
 
@@ -191,9 +203,9 @@ impl Leases {
     /// only for a quorum. The TTL is 0 for leases that need [`Self::keep_alive`]: those that are
     /// unknown, expired or have a checkpoint.
     pub async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
-        let status = &self.shared.raft_status;
+        let status = &self.observer.raft_status;
         let led_term = status.led_term();
-        if status.role() != Role::Leader || self.shared.published.term() != led_term {
+        if status.role() != Role::Leader || self.observer.published.term() != led_term {
             return Err(NodeError::LeaderChanged);
         }
         let renew = |lease, known: &mut Expiry, now| {
@@ -202,8 +214,8 @@ impl Leases {
         };
         let began = Instant::now();
         let mut ttls: Vec<_> = self
-            .shared
-            .leases
+            .lease_state
+            .deadlines
             .with(|known, now| leases.iter().map(|id| renew(*id, known, now)).collect());
         if !status.is_sole_leader() {
             self.prove_leadership(false).await?;
@@ -212,11 +224,11 @@ impl Leases {
             return Err(NodeError::LeaderChanged);
         }
         // The follower has given up by then.
-        if began.elapsed() > self.shared.settings.election_timeout {
+        if began.elapsed() > self.observer.election_timeout {
             return Err(NodeError::Timeout);
         }
         if began.elapsed() > RENEWAL_AGE_MAX {
-            self.shared.leases.with(|known, now| {
+            self.lease_state.deadlines.with(|known, now| {
                 for (id, ttl) in leases.iter().zip(&mut ttls) {
                     if *ttl != 0 && renew(*id, known, now) != *ttl {
                         *ttl = 0;
@@ -238,14 +250,14 @@ impl Leases {
                 self.proposals.confirm_leader().await
             }
         };
-        let proof = recent_proof(self.shared.settings.election_timeout, prove);
+        let proof = recent_proof(self.observer.election_timeout, prove);
         self.in_time_for_failover(proof).await
     }
 
     /// Otherwise the next leader would restart these leases from their checkpoints.
     async fn clear_checkpoints(&self, term: u64, leases: &[LeaseId]) -> Result<(), NodeError> {
         let cleared: Vec<_> = leases.iter().map(|lease| (*lease, 0)).collect();
-        let applied = self.propose_checkpoint(term, &cleared);
+        let applied = self.proposals.propose_lease_checkpoint(term, &cleared);
         self.in_time_for_failover(applied).await.map(drop)
     }
 
@@ -256,29 +268,15 @@ impl Leases {
         &self,
         work: impl Future<Output = Result<T, NodeError>>,
     ) -> Result<T, NodeError> {
-        let settings = &self.shared.settings;
         let timeout =
-            LEADERSHIP_PROOF_ELECTIONS * (settings.election_timeout + settings.heartbeat_interval);
+            LEADERSHIP_PROOF_ELECTIONS * (self.observer.election_timeout + self.heartbeat_interval);
         let outcome = tokio::time::timeout(timeout, work).await;
         outcome.unwrap_or(Err(NodeError::LeaderChanged))
     }
 
-    /// Records the remaining seconds of leases in the log; 0: the full TTL. Only the leader of
-    /// `term` may.
-    pub(crate) fn propose_checkpoint(
-        &self,
-        term: u64,
-        remaining: &[(LeaseId, i64)],
-    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
-        self.proposals.propose(
-            Some(term),
-            Command::LeaseCheckpoint(checkpoint_request(remaining)),
-        )
-    }
-
     /// Returns the TTLs, and the renewed leases that have a checkpoint.
     fn renew(&self, leases: &[LeaseId]) -> (Vec<i64>, Vec<LeaseId>) {
-        self.shared.leases.with(|known, now| {
+        self.lease_state.deadlines.with(|known, now| {
             let mut checkpointed = Vec::new();
             let ttls = leases.iter().map(|&lease| {
                 let ttl = known.renew(lease, now);
@@ -297,10 +295,10 @@ impl Leases {
         let mut has_waited = false;
         for (lease, ttl) in leases.iter().zip(ttls) {
             let is_expired = || {
-                let leases = &self.shared.leases;
+                let leases = &self.lease_state.deadlines;
                 leases.with(|leases, now| leases.is_expired(*lease, now))
             };
-            while *ttl == 0 && is_expired() && self.shared.raft_status.led_term() == led_term {
+            while *ttl == 0 && is_expired() && self.observer.raft_status.led_term() == led_term {
                 has_waited = true;
                 tokio::time::sleep(REVOCATION_POLL).await;
             }
@@ -345,23 +343,23 @@ impl Leases {
         with_keys: bool,
     ) -> Result<Option<LeaseLeft>, NodeError> {
         let (seconds, granted_seconds) = loop {
-            if self.shared.raft_status.role() != Role::Leader {
+            if self.observer.raft_status.role() != Role::Leader {
                 return self.ask_for_lease_left(lease, with_keys).await;
             }
-            let led_term = self.shared.raft_status.led_term();
-            let has_lease_clock = self.shared.published.term() == led_term;
+            let led_term = self.observer.raft_status.led_term();
+            let has_lease_clock = self.observer.published.term() == led_term;
             // A quorum confirms only what was read before it: after a pause, a successor may have
             // renewed the lease.
             let left = self.time_to_live(lease).filter(|_| has_lease_clock);
             self.proposals.read_index().await?;
-            if self.shared.raft_status.led_term() != led_term {
+            if self.observer.raft_status.led_term() != led_term {
                 continue;
             }
             match (left, self.time_to_live(lease)) {
                 (_, None) => return Ok(None),
                 (Some(left), Some(_)) => break left,
                 // The grant, or the first entry of the term, has only just been applied.
-                (None, Some(_)) if self.shared.published.term() == led_term => {}
+                (None, Some(_)) if self.observer.published.term() == led_term => {}
                 // The read index does not always wait for that entry, and the disk may stall.
                 (None, Some(_)) => tokio::time::sleep(FIRST_ENTRY_POLL).await,
             }
@@ -404,7 +402,7 @@ impl Leases {
     ) -> Result<Option<A>, NodeError> {
         let request = protobuf_request(path, question);
         let is_final = |status| matches!(status, StatusCode::OK | StatusCode::NOT_FOUND);
-        let response = self.shared.ask_leader(&request, is_final).await?;
+        let response = self.client.ask_leader(&request, is_final).await?;
         Ok(match response.status() {
             StatusCode::OK => A::decode(response.into_body()).ok(),
             _ => None,
@@ -413,7 +411,7 @@ impl Leases {
 
     /// Remaining and granted seconds by this member's clock; `None` if the lease does not exist.
     pub fn time_to_live(&self, lease: LeaseId) -> Option<(i64, i64)> {
-        let leases = &self.shared.leases;
+        let leases = &self.lease_state.deadlines;
         leases.with(|leases, now| leases.time_to_live(lease, now))
     }
 
@@ -425,7 +423,10 @@ impl Leases {
     /// All leases, the next to expire first. This takes a while for a million leases.
     pub fn by_expiry(&self) -> impl Iterator<Item = LeaseId> {
         // Keep-alives need the lock, so sort after releasing it.
-        let mut leases = self.shared.leases.with(|leases, _| leases.deadlines());
+        let mut leases = self
+            .lease_state
+            .deadlines
+            .with(|leases, _| leases.deadlines());
         leases.sort_unstable();
         leases.into_iter().map(|(.., id)| id)
     }

@@ -1,33 +1,66 @@
-//! Membership changes requested by clients. Each is checked first, so that it does not lose quorum
-//! by mistake, and then appended to the log after those before it.
+//! [`Members`]: changes of the membership and of the leader. A membership change is checked first,
+//! so that it does not lose quorum by mistake, and then appended to the log after those before it.
 
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, StatusCode};
 use tokio::sync::oneshot;
 
+use crate::node::drain::Drain;
 use crate::node::error::NodeError;
-use crate::node::handle::NodeHandle;
 use crate::node::messages::{RaftInput, Waiter};
+use crate::node::observer::Observer;
+use crate::node::peer_client::PeerClient;
+use crate::node::settings::Settings;
 use crate::node::threads::raft::status::Role;
+use crate::node::witness::removal::check_before_removal;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::types::MemberId;
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::{ChangeRejected, ConfigurationChange, MembershipError, check_learner};
-use etcd_core::raft::{self, Proposal};
+use etcd_core::raft::Proposal;
 use etcd_platform::metrics;
 
-impl NodeHandle {
-    /// Changes the membership. Returns once [`NodeHandle::view`] contains the change.
-    pub async fn change_members(&self, change: ConfigurationChange) -> Result<(), NodeError> {
+pub struct Members {
+    observer: Arc<Observer>,
+    proposals: Arc<Proposals>,
+    client: Arc<PeerClient>,
+    drain: Drain,
+    learners_max: usize,
+    /// Whether changes that could lose quorum are rejected.
+    is_strict: bool,
+}
+
+impl Members {
+    pub(crate) fn new(
+        observer: Arc<Observer>,
+        proposals: Arc<Proposals>,
+        client: Arc<PeerClient>,
+        drain: Drain,
+        settings: &Settings,
+    ) -> Self {
+        Self {
+            observer,
+            proposals,
+            client,
+            drain,
+            learners_max: settings.learners_max,
+            is_strict: settings.strict_reconfiguration,
+        }
+    }
+
+    /// Changes the membership. Returns once the view contains the change.
+    pub async fn change(&self, change: ConfigurationChange) -> Result<(), NodeError> {
         match &change {
             ConfigurationChange::Promote(id) => return self.promote_learner(*id, None).await,
             _ => self.check_quorum(&change)?,
         }
         if let ConfigurationChange::Remove(id) = change {
-            self.check_witness_before_removal(id).await?;
-            let leader = self.status().leader;
+            check_before_removal(&self.observer, &self.client, id).await?;
+            let leader = self.observer.status().leader;
             if id.0 == leader {
                 // Saves an election timeout. If it fails, the cluster elects a new leader after the
                 // removal.
@@ -35,9 +68,9 @@ impl NodeHandle {
                     .replace_leader(leader, RaftInput::RequestLeadershipTransfer)
                     .await;
             }
-            self.drain_clients(id).await;
+            self.drain.drain_clients(id).await;
         }
-        let deadline = Instant::now() + self.shared.settings.request_timeout();
+        let deadline = Instant::now() + self.observer.request_timeout;
         loop {
             match self.propose_change(&change).await {
                 // The old leader may be dead, and so the change no longer safe.
@@ -56,7 +89,7 @@ impl NodeHandle {
         token: Option<&HeaderValue>,
     ) -> Result<(), NodeError> {
         // Only the leader knows the progress of a learner.
-        if self.status().role != Role::Leader {
+        if self.observer.status().role != Role::Leader {
             return self.promote_through_leader(id, token).await;
         }
         let promoted = self.promote(id, &ConfigurationChange::Promote(id)).await;
@@ -87,12 +120,50 @@ impl NodeHandle {
         self.propose_change(&change).await
     }
 
+    /// Transfers leadership to a member. Returns when that member leads.
+    pub async fn transfer_leader(&self, to: MemberId) -> Result<(), NodeError> {
+        self.proposals.send(RaftInput::TransferLeader(to))?;
+        let limit = self.observer.request_timeout;
+        self.until_led(limit, |leader| leader == to.0).await?;
+        Ok(())
+    }
+
+    /// Transfers leadership to any member that can take it, because this one is about to stop.
+    /// Returns the new leader.
+    pub async fn transfer_to_any(&self) -> Result<MemberId, NodeError> {
+        let own = self.observer.id().0;
+        self.replace_leader(own, RaftInput::Leave).await
+    }
+
+    /// Asks raft to transfer leadership, and returns as soon as any member but `old` leads.
+    async fn replace_leader(&self, old: u64, transfer: RaftInput) -> Result<MemberId, NodeError> {
+        self.proposals.send(transfer)?;
+        // Each attempt takes raft up to one election timeout.
+        let limit = 2 * self.observer.election_timeout;
+        self.until_led(limit, |leader| leader != old && leader != 0)
+            .await
+    }
+
+    async fn until_led(
+        &self,
+        limit: Duration,
+        by: impl Fn(u64) -> bool,
+    ) -> Result<MemberId, NodeError> {
+        let mut leader = self.observer.raft_status.leader_changes();
+        let changed = leader.wait_for(|leader| by(*leader));
+        match tokio::time::timeout(limit, changed).await {
+            Ok(Ok(leader)) => Ok(MemberId(*leader)),
+            Ok(Err(_)) => Err(NodeError::Stopped),
+            Err(_) => Err(NodeError::TransferTimeout),
+        }
+    }
+
     async fn propose_change(&self, change: &ConfigurationChange) -> Result<(), NodeError> {
-        let id = self.next_request_id();
+        let id = self.proposals.next_request_id();
         let (responder, response) = oneshot::channel();
         self.proposals.send(RaftInput::ChangeMembers(Proposal {
             id,
-            data: change.encode_with_limit(id, Some(self.shared.settings.learners_max)),
+            data: change.encode_with_limit(id, Some(self.learners_max)),
             waiter: Box::new(Waiter {
                 stages: None,
                 permit: None,
@@ -105,22 +176,17 @@ impl NodeHandle {
         Ok(())
     }
 
-    /// The state of raft; on the leader with the progress of all members.
-    pub async fn replication(&self) -> Result<raft::CoreStatus, NodeError> {
-        self.proposals.replication().await
-    }
-
     fn check_quorum(&self, change: &ConfigurationChange) -> Result<(), NodeError> {
-        if !self.shared.settings.strict_reconfiguration {
+        if !self.is_strict {
             return Ok(());
         }
         let now = Instant::now();
         let connected_for = |id| {
-            let since = self.peers().connected_since(id)?;
+            let since = self.observer.connected_since(id)?;
             Some(now.saturating_duration_since(since))
         };
-        let own = self.identity().member_id;
-        let membership = &self.view().membership;
+        let own = self.observer.id();
+        let membership = &self.observer.view().membership;
         let judged = membership.check_quorum(change, own, connected_for);
         if let Err(rejected) = &judged {
             tracing::warn!(
@@ -136,7 +202,7 @@ impl NodeHandle {
 
     /// The last log indices of a learner and of this member, the leader.
     async fn matched(&self, learner: MemberId) -> Result<(u64, u64), NodeError> {
-        let status = self.replication().await?;
+        let status = self.proposals.replication().await?;
         let matched = |id: u64| {
             let progress = status.progress.iter().find(|member| member.id == id);
             progress.map(|progress| progress.matched)
@@ -170,10 +236,16 @@ impl NodeHandle {
                 StatusCode::OK | StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED
             )
         };
-        let is_learner = || self.view().membership.member(id).map(|it| it.is_learner);
-        let (before, was_learner) = (self.status(), is_learner());
-        let response = self.shared.ask_leader(&request, is_final).await;
-        let has_new_term = self.status().term != before.term;
+        let is_learner = || {
+            self.observer
+                .view()
+                .membership
+                .member(id)
+                .map(|it| it.is_learner)
+        };
+        let (before, was_learner) = (self.observer.status(), is_learner());
+        let response = self.client.ask_leader(&request, is_final).await;
+        let has_new_term = self.observer.status().term != before.term;
         let response = response.map_err(|error| match error {
             // A leader may have got the request.
             NodeError::NoLeader if before.leader != 0 || has_new_term => NodeError::Timeout,
@@ -182,7 +254,7 @@ impl NodeHandle {
         let text = String::from_utf8_lossy(response.body());
         match response.status() {
             // Wait until the change is applied here as well.
-            StatusCode::OK => self.read_index().await,
+            StatusCode::OK => self.proposals.read_index().await,
             StatusCode::NOT_FOUND => {
                 Err(ApplyError::Membership(MembershipError::IdNotFound).into())
             }
@@ -191,7 +263,7 @@ impl NodeHandle {
                 Err(ApplyError::Membership(MembershipError::TooManyForWitness).into())
             }
             // The previous leader has committed the request, but has not responded.
-            _ if has_new_term && was_learner == Some(true) => self.read_index().await,
+            _ if has_new_term && was_learner == Some(true) => self.proposals.read_index().await,
             _ => Err(ApplyError::Membership(MembershipError::NotLearner).into()),
         }
     }

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use super::writes::admission::Permit;
 use super::writes::proposal_trace::Stages;
 use crate::node::error::NodeError;
+use crate::node::queue::Sender;
 use crate::node::reads::frozen_view::FrozenView;
 use crate::node::startup::state::Received;
 use etcd_accounting::ClientAddress;
@@ -140,6 +141,13 @@ pub(crate) enum RaftInput {
     },
     /// No more input follows.
     Stop,
+}
+
+impl Sender<RaftInput> {
+    /// Wakes the raft thread to check for progress. If its inbox is full, it is awake anyway.
+    pub(crate) fn wake(&self) {
+        let _ = self.try_send(RaftInput::Wake);
+    }
 }
 
 pub(crate) enum WalTask {

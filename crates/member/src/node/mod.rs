@@ -7,9 +7,9 @@
 //! marks, so threads cannot wait for each other in a cycle. `raft` never waits for another thread:
 //! it keeps what the next thread has no room for, and rejects new proposals in the meantime.
 //!
-//! `messages` (between threads) and `settings` are the lowest layer. Above them are `threads`,
-//! `reads` (long reads and their views), `tasks` (background tasks), `repair`, `witness` and
-//! `startup`.
+//! No value gives a thread or a task access to everything. Each reads through the `Observer`, and
+//! acts through the handles that `startup` has given it: `Proposals`, `Storage`, `PeerClient`, and
+//! those built on them, such as [`Members`]. [`Node`] combines them for the services.
 //!
 //! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a
 //! [`Failure`], and the process stops: nothing is retried after an unknown outcome.
@@ -22,9 +22,11 @@ mod drain;
 mod error;
 mod handle;
 mod host;
+mod lease_state;
 mod leases;
 mod members;
 mod messages;
+mod observer;
 mod passwords;
 mod peer_client;
 mod proof;
@@ -34,9 +36,10 @@ mod repair;
 mod reports;
 mod senders;
 mod settings;
-mod shared;
 #[cfg(any(test, feature = "test-support"))]
 pub mod simulation;
+mod snap_files;
+mod space_alarm;
 mod startup;
 mod storage;
 mod tasks;
@@ -49,7 +52,7 @@ mod witness;
 mod writes;
 
 pub use backups::{BackupTable, RejectedReport};
-pub use drain::DRAIN_PATH;
+pub use drain::{DRAIN_PATH, Drain};
 pub use error::{Diagnosis, Exclusion, Failure, NodeError, StartError};
 pub use etcd_accounting::{
     BacklogShare, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite,
@@ -57,17 +60,21 @@ pub use etcd_accounting::{
 };
 pub use etcd_core::reaction::disk_space::SpaceState;
 pub use etcd_witness::REVOKED_TOKEN;
-pub use handle::NodeHandle;
+pub use handle::{Node, NodeHandle};
 pub use leases::{LeaseLeft, Leases};
+pub use members::Members;
+pub use peer_client::{BACKUPS_REPORT_URI, REPORT_PATH};
 pub use proof::{PROOF_PATH, ProofKey};
 pub use reads::frozen_view::FrozenView;
 pub use reads::read_pool::LongRead;
 pub use repair::offline::{
     Repairer, dependent_voters, diagnose, others_can_repair, partner_can_continue,
 };
+pub use repair::online::Repairs;
 pub use repair::rebuild::{Rebuild, set_member_aside};
+pub use repair::serve::RepairServer;
 pub use repair::state::{RepairKind, RepairRequest, RepairState};
-pub use reports::{BACKUPS_REPORT_URI, REPORT_PATH};
+pub use senders::Senders;
 pub use settings::{
     AutoCompaction, AutoRepair, CorruptionChecks, Identity, Logins, MEMORY_BUDGET_BYTES_MIN,
     Settings,
@@ -87,7 +94,7 @@ pub use threads::raft::status::Role;
 pub use watch::streams::WatchStream;
 pub use witness::store::{ObjectVersion, WitnessSettings, WitnessStore, witness_timeout};
 pub use witness::{
-    CLAIM_INTERVAL, WITNESS_PATH, WitnessCommand, WitnessState, witness_record_name,
+    CLAIM_INTERVAL, WITNESS_PATH, Witness, WitnessCommand, WitnessState, witness_record_name,
     witness_test_name,
 };
 pub use writes::admission::{CHEAP_WORK_MAX, Permit};

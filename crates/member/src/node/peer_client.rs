@@ -1,6 +1,7 @@
-//! HTTP requests to other members, outside of raft.
+//! [`PeerClient`]: HTTP requests to other members, outside of raft.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,26 +11,49 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::node::error::NodeError;
+use crate::node::observer::Observer;
 use crate::node::proof::ProofKey;
 use crate::node::repair::protocol::RepairClient;
-use crate::node::shared::Shared;
-use etcd_base::types::MemberId;
+use etcd_base::pb::inspectpb::MemberReport;
+use etcd_base::types::{ClusterId, MemberId};
 use etcd_core::membership::Member;
-use etcd_platform::net::{HttpClient, HttpOptions, Url};
+use etcd_platform::net::{ConnectError, HttpClient, HttpOptions, Url};
 
+/// Where other members ask for the status report.
+pub const REPORT_PATH: &str = "/members/report";
+/// Omits the metrics, which would be most of an idle cluster's traffic.
+pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// Maximum size of a response. The longest are lists of a lease's keys.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// Delay before the same leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
 
-impl Shared {
+pub(crate) struct PeerClient {
+    observer: Arc<Observer>,
+    http: HttpClient,
+    options: HttpOptions,
+}
+
+impl PeerClient {
+    pub(crate) fn new(observer: Arc<Observer>, options: HttpOptions) -> Self {
+        Self {
+            observer,
+            http: HttpClient::new(options.clone()),
+            options,
+        }
+    }
+
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        self.observer.identity.cluster_id
+    }
+
     pub(crate) fn repair_client(&self) -> RepairClient {
-        let identity = &self.identity;
+        let identity = &self.observer.identity;
         let ids = (identity.cluster_id, identity.member_id);
         let mut client = RepairClient::new(self.http.clone(), ids, identity.restore_id);
-        let witness = self.raft_status.witness();
+        let witness = self.observer.raft_status.witness();
         client.has_eligible_partner =
-            self.is_leader() && witness.is_some_and(|it| !it.is_single_copy);
+            self.observer.is_leader() && witness.is_some_and(|it| !it.is_single_copy);
         client
     }
 
@@ -39,7 +63,7 @@ impl Shared {
         member: &Member,
         request: &Request<Bytes>,
     ) -> io::Result<Response<Bytes>> {
-        let limit = self.settings.request_timeout();
+        let limit = self.observer.request_timeout;
         self.ask_with(&self.http, member, request, limit).await
     }
 
@@ -53,7 +77,7 @@ impl Shared {
     ) -> io::Result<Response<Bytes>> {
         let http = HttpClient::new(HttpOptions {
             pause_max: limit,
-            ..self.settings.http.clone()
+            ..self.options.clone()
         });
         self.ask_with(&http, member, request, limit).await
     }
@@ -68,7 +92,7 @@ impl Shared {
         let mut outcome = Err(io::Error::other("it has no peer URL"));
         for url in &member.peer_urls {
             let mut request = request.clone();
-            ProofKey::own().sign(request.headers_mut(), self.identity.member_id, url);
+            ProofKey::own().sign(request.headers_mut(), self.observer.identity.member_id, url);
             let url = Url::parse(url).map_err(io::Error::other)?;
             let asking = http.ask(&url, request, RESPONSE_BYTES_MAX);
             outcome = tokio::time::timeout(limit, asking)
@@ -93,7 +117,7 @@ impl Shared {
             let path = request.uri().path();
             loop {
                 let leader = self.leader_member().await?;
-                let changes = self.raft_status.leader_changes();
+                let changes = self.observer.raft_status.leader_changes();
                 let asking = self.ask(&leader, request);
                 let Some(response) = while_leading(leader.id, changes, asking).await else {
                     continue;
@@ -105,25 +129,40 @@ impl Shared {
                     }
                     Err(error) => tracing::debug!(path, %error, "failed to reach the leader"),
                 }
-                let changes = self.raft_status.leader_changes();
+                let changes = self.observer.raft_status.leader_changes();
                 while_leading(leader.id, changes, tokio::time::sleep(RETRY)).await;
             }
         };
-        let late = || match self.status().leader {
+        let late = || match self.observer.status().leader {
             0 => NodeError::NoLeader,
             _ => NodeError::Timeout,
         };
-        tokio::time::timeout(self.settings.request_timeout(), asking)
+        tokio::time::timeout(self.observer.request_timeout, asking)
             .await
             .unwrap_or_else(|_| Err(late()))
     }
 
+    pub(crate) async fn ask_for_report(
+        &self,
+        member: &Member,
+        uri: &'static str,
+    ) -> Result<MemberReport, ConnectError> {
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = Uri::from_static(uri);
+        let response = self.ask(member, &request).await?;
+        match response.status() {
+            StatusCode::OK => MemberReport::decode(response.into_body())
+                .map_err(|error| ConnectError::other(error.to_string())),
+            _ => Ok(MemberReport::default()),
+        }
+    }
+
     /// Waits until there is a leader that is a known member.
     async fn leader_member(&self) -> Result<Member, NodeError> {
-        let mut changes = self.raft_status.leader_changes();
+        let mut changes = self.observer.raft_status.leader_changes();
         loop {
             let id = *changes.borrow_and_update();
-            let membership = self.published.load().membership.clone();
+            let membership = self.observer.published.load().membership.clone();
             if let Some(leader) = membership.member(MemberId(id)) {
                 return Ok(leader.clone());
             }

@@ -146,6 +146,10 @@ impl<T> OrderedOutbox<T> {
         self.sender.is_full()
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.sender.has_ended()
+    }
+
     /// [`Fault::OvertakeBacklog`]; otherwise nothing.
     pub(crate) fn reorder_if_planted(&mut self) {
         if is_planted(Fault::OvertakeBacklog) && !self.backlog.is_empty() {

@@ -1,25 +1,23 @@
-//! A member's status report, for clients and for other members that run cluster diagnostics.
+//! A member's status report, for clients and for other members that run cluster diagnostics,
+//! and the reports that archivers send to it.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use http::{Request, StatusCode, Uri};
-use prost::Message;
+use jiff::Timestamp;
 
-use crate::node::handle::NodeHandle;
-use crate::node::shared::Shared;
+use crate::node::backups::{BackupTable, RejectedReport};
+use crate::node::handle::Node;
+use crate::node::peer_client::REPORT_PATH;
+use crate::node::tasks::backup_reports;
 use crate::node::threads::raft::status::Role;
+use etcd_base::pb::archivepb::ReportRequest;
 use etcd_base::pb::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse};
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_core::membership::Member;
 use etcd_platform::metrics;
 use etcd_platform::net::ConnectError;
 
-/// Where other members ask for it.
-pub const REPORT_PATH: &str = "/members/report";
-/// Omits the metrics, which would be most of an idle cluster's traffic.
-pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report. A tidy test checks that they include all that `doctor` reads.
@@ -66,7 +64,7 @@ const METRICS: &[&str] = &[
     "process_start_time_seconds",
 ];
 
-impl NodeHandle {
+impl Node {
     /// The status that clients see, without errors.
     pub fn status_response(&self) -> StatusResponse {
         let (view, status, identity) = (self.view(), self.status(), self.identity());
@@ -78,7 +76,7 @@ impl NodeHandle {
                 revision: view.mvcc.revision(),
                 raft_term: status.term,
             }),
-            version: self.shared.settings.server_version.to_owned(),
+            version: self.settings.server_version.to_owned(),
             db_size: view.size_bytes,
             leader: status.leader,
             raft_index: status.commit_index,
@@ -92,12 +90,28 @@ impl NodeHandle {
                 .storage_version()
                 .unwrap_or_default()
                 .to_owned(),
-            db_size_quota: self.shared.settings.quota_bytes.unwrap_or(NO_QUOTA),
+            db_size_quota: self.settings.quota_bytes.unwrap_or(NO_QUOTA),
             downgrade_info: Some(DowngradeInfo {
                 enabled: downgrade.enabled,
                 target_version: downgrade.target_version.clone(),
             }),
         }
+    }
+
+    /// What this member knows about the cluster's backups.
+    pub fn backups(&self) -> BackupTable {
+        self.backups.table()
+    }
+
+    /// Accepts the report of an archiver, or forgets backups.
+    pub async fn report_backup(&self, report: &ReportRequest) -> Result<(), RejectedReport> {
+        if report.forget {
+            // Only what is known here can be forgotten.
+            backup_reports::poll(&self.observer, &self.client, &self.backups).await;
+        }
+        let now = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
+        let own = self.identity().member_id;
+        self.backups.change(|table| table.accept(report, own, now))
     }
 
     /// The status report for other members.
@@ -109,7 +123,7 @@ impl NodeHandle {
         MemberReport {
             status: Some(self.status_response()),
             metrics: text,
-            backups: self.shared.backups.table().all().to_vec(),
+            backups: self.backups.table().all().to_vec(),
         }
     }
 
@@ -125,29 +139,12 @@ impl NodeHandle {
             let report = if member.id == own {
                 Ok(self.report())
             } else {
-                tokio::time::timeout(timeout, self.shared.ask_for_report(member, REPORT_PATH))
+                tokio::time::timeout(timeout, self.client.ask_for_report(member, REPORT_PATH))
                     .await
                     .unwrap_or_else(|_| Err(ConnectError::no_response()))
             };
             (member.clone(), report)
         });
         join_all(asking).await
-    }
-}
-
-impl Shared {
-    pub(super) async fn ask_for_report(
-        &self,
-        member: &Member,
-        uri: &'static str,
-    ) -> Result<MemberReport, ConnectError> {
-        let mut request = Request::new(Bytes::new());
-        *request.uri_mut() = Uri::from_static(uri);
-        let response = self.ask(member, &request).await?;
-        match response.status() {
-            StatusCode::OK => MemberReport::decode(response.into_body())
-                .map_err(|error| ConnectError::other(error.to_string())),
-            _ => Ok(MemberReport::default()),
-        }
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Cursor};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,7 +21,8 @@ use crate::node::messages::{RaftInput, ReadResponder, Waiter};
 use crate::node::queue::OrderedOutbox;
 use crate::node::settings::Settings;
 use crate::node::startup::open::Opened;
-use crate::node::startup::pipeline::{Channels, Surroundings, assemble};
+use crate::node::startup::pipeline::{Assembled, Channels, Parts, Surroundings, assemble};
+use crate::node::startup::tasks::space_keeper;
 pub use crate::node::tasks::full_disk::SpaceActions;
 use crate::node::tasks::full_disk::SpaceKeeper;
 use crate::node::tasks::snapshot_receiver::is_needed;
@@ -171,7 +172,9 @@ pub struct Pipeline {
     /// The result and the time of each thread's last step.
     last: [(Next, Instant); Thread::ALL.len()],
     host: Arc<Recorder>,
+    parts: Parts,
     channels: Channels,
+    retry: Duration,
     notices: OrderedOutbox<RaftInput>,
 }
 
@@ -185,6 +188,7 @@ impl Pipeline {
         now: fn() -> Instant,
     ) -> Result<Self, StartError> {
         let host = Arc::new(Recorder::default());
+        let retry = limits.retry;
         let surroundings = Surroundings {
             disk,
             clock: Clock::start(now),
@@ -193,7 +197,12 @@ impl Pipeline {
             directories: Arc::default(),
             simulated_host: Some(host.clone()),
         };
-        let (node, stages, channels) = assemble(opened, settings, surroundings)?;
+        let Assembled {
+            node,
+            parts,
+            stages,
+            channels,
+        } = assemble(opened, settings, surroundings)?;
         Ok(Self {
             raft: Some(stages.raft),
             wal: Some(stages.wal),
@@ -202,10 +211,12 @@ impl Pipeline {
             watch: Some(stages.watch),
             fetch: Some(stages.fetch),
             last: Thread::ALL.map(|_| (Next::Now, now())),
-            notices: OrderedOutbox::new(node.shared.raft.clone()),
+            notices: OrderedOutbox::new(parts.raft.clone()),
             node,
             host,
+            parts,
             channels,
+            retry,
         })
     }
 
@@ -214,7 +225,7 @@ impl Pipeline {
         match self.last[thread as usize] {
             (Next::Input(deadline), _) if !self.has_input(thread) => deadline,
             (Next::Now | Next::Input(_), stepped) => Some(stepped),
-            (Next::Retry, stepped) => Some(stepped + self.node.shared.limits.retry),
+            (Next::Retry, stepped) => Some(stepped + self.retry),
             (Next::Stopped, _) => None,
         }
     }
@@ -228,10 +239,10 @@ impl Pipeline {
                 .checkpoint
                 .as_ref()
                 .is_some_and(|it| it.inputs.is_ready()),
-            Thread::Watch => self.node.shared.watches.0.is_ready(),
+            Thread::Watch => self.node.watches.0.is_ready(),
             Thread::Fetch => self.fetch.as_ref().is_some_and(|it| it.inputs.is_ready()),
             Thread::Background => {
-                !self.host.jobs.lock().is_empty() || self.node.shared.read_pool.has_steps()
+                !self.host.jobs.lock().is_empty() || self.node.read_pool.has_steps()
             }
         }
     }
@@ -248,14 +259,12 @@ impl Pipeline {
             Thread::Background => {
                 let job = self.host.jobs.lock().pop_front();
                 job.into_iter().for_each(|job| job());
-                self.node.shared.read_pool.run_step();
+                self.node.read_pool.run_step();
                 Ok(Next::Input(None))
             }
         };
-        let (mut outputs, channels) = (
-            std::mem::take(&mut *self.host.outputs.lock()),
-            &mut self.channels,
-        );
+        let mut outputs = std::mem::take(&mut *self.host.outputs.lock());
+        let channels = &mut self.channels.tasks;
         if thread == Thread::Raft {
             self.notices.flush();
             while let Ok(member) = channels.snapshots_wanted.try_recv() {
@@ -269,7 +278,7 @@ impl Pipeline {
                 respond(batch);
             }
         }
-        let now = self.node.shared.clock.now();
+        let now = self.node.observer.clock.now();
         (
             outputs,
             stepped.map(|next| self.last[thread as usize] = (next, now)),
@@ -295,12 +304,12 @@ impl Pipeline {
 
     /// What the transport calls.
     pub fn inbox(&self) -> &impl Receiver {
-        &*self.channels.inbox
+        &*self.parts.inbox
     }
 
     /// What the task `objections` acts on.
     pub fn standing(&self) -> Standing {
-        self.channels.inbox.standing()
+        self.parts.inbox.standing()
     }
 
     pub fn set_connectivity(&self, connectivity: Connectivity) {
@@ -321,7 +330,7 @@ impl Pipeline {
         });
     }
 
-    /// Like [`NodeHandle::propose`], but the caller chooses the ID and the bytes, and may wait for
+    /// Like [`Node::propose`](crate::node::Node::propose), but the caller chooses the ID and the bytes, and may wait for
     /// room in raft's queue.
     pub fn propose(
         &mut self,
@@ -386,14 +395,15 @@ impl Pipeline {
         body: Bytes,
     ) -> Result<impl Future<Output = bool> + use<>, BoxError> {
         let mut response = None;
+        let receiver = &self.parts.snapshot_receiver;
         let needed = is_needed(self.node.status(), &message).ok();
-        if needed == Some(true) && !self.node.storage.is_installing_snapshot() {
+        if needed == Some(true) && !receiver.is_installing_snapshot() {
             let (input, rejected) = if body.starts_with(&STREAM_MAGIC) {
                 let stream = StreamReader::open(Cursor::new(body))?;
-                self.node.storage.import_snapshot(message, stream.into())?
+                receiver.import_snapshot(message, stream.into())?
             } else {
                 let file = bbolt::File::from_bytes("snapshot", body)?;
-                self.node.storage.import_snapshot(message, (&file).into())?
+                receiver.import_snapshot(message, (&file).into())?
             };
             self.notices.send(input);
             response = Some(rejected);
@@ -411,13 +421,13 @@ impl Pipeline {
         let raft = self
             .raft
             .as_ref()
-            .filter(|_| !self.node.shared.raft.has_ended())?;
+            .filter(|_| !self.parts.raft.has_ended())?;
         Some(&raft.driver.core)
     }
 
     /// Index of the latest snapshot that raft has accepted.
     pub fn snapshot_index(&self) -> u64 {
-        self.node.shared.raft_status.snapshot_index()
+        self.node.observer.raft_status.snapshot_index()
     }
 
     pub fn machine(&self) -> Option<&Machine> {
@@ -437,12 +447,12 @@ impl Pipeline {
     }
 
     pub fn with_lease_clock<R>(&self, act: impl FnOnce(&mut Expiry, u64) -> R) -> R {
-        self.node.shared.leases.with(act)
+        self.node.lease_state.deadlines.with(act)
     }
 
     /// The number of keys that a lease's permission check covers; `None` if there is no check.
     pub fn protected_keys(&self, lease: LeaseId) -> Option<u64> {
-        Some(self.node.shared.lease_zones.read().as_ref()?.keys(lease))
+        Some(self.node.lease_state.zones.read().as_ref()?.keys(lease))
     }
 }
 
@@ -455,7 +465,7 @@ impl Space {
     }
 
     pub fn new(pipeline: &Pipeline, disk: ReserveDisk) -> Self {
-        Self(SpaceKeeper::new(pipeline.node.storage.clone(), disk))
+        Self(space_keeper(&pipeline.node, &pipeline.parts, disk))
     }
 
     pub fn check(&mut self, measure: impl Fn() -> Measurement) -> SpaceActions {

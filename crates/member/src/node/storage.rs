@@ -4,33 +4,38 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::node::error::{NodeError, StartError, failed};
-use crate::node::messages::{AfterCheckpoint, ApplyInput, RaftInput, WalTask};
+use crate::node::error::NodeError;
+use crate::node::messages::{AfterCheckpoint, ApplyInput, WalTask};
+use crate::node::observer::Observer;
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_view::FrozenView;
-use crate::node::reads::read_pool::ReadKind;
-use crate::node::shared::Shared;
-use crate::node::startup::state::Received;
+use crate::node::reads::read_pool::{ReadKind, ReadPool};
 use etcd_accounting::{ClientAddress, Meter};
-use etcd_base::pb::raftpb::Message;
 use etcd_core::machine::Machine;
 use etcd_core::mvcc::{KvHash, MvccError};
-use etcd_storage::store::{ImportSource, ScrubView, Store, StoreError};
+use etcd_storage::store::{ScrubView, Store, StoreError};
 use etcd_storage::wal::{Wal, WalError};
 
 pub struct Storage {
-    pub(crate) shared: Arc<Shared>,
+    observer: Arc<Observer>,
+    read_pool: Arc<ReadPool>,
     apply: Sender<ApplyInput>,
     wal: Sender<WalTask>,
 }
 
 impl Storage {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        observer: Arc<Observer>,
+        read_pool: Arc<ReadPool>,
         apply: Sender<ApplyInput>,
         wal: Sender<WalTask>,
     ) -> Self {
-        Self { shared, apply, wal }
+        Self {
+            observer,
+            read_pool,
+            apply,
+            wal,
+        }
     }
 
     /// Asks for a checkpoint with a snapshot record, up to which the WAL can be released.
@@ -55,9 +60,9 @@ impl Storage {
         if let Some(hash) = self.compaction_hash(revision) {
             return Ok(hash);
         }
-        let mut read = self.shared.read_pool.begin(client, ReadKind::Call).await?;
+        let mut read = self.read_pool.begin(client, ReadKind::Call).await?;
         loop {
-            let view = self.shared.view().mvcc.clone();
+            let view = self.observer.view().mvcc.clone();
             read.needs_rows(view.compact_revision());
             let mut hashing = read.step(move |_| view.hash_kv(revision)).await??;
             let result = loop {
@@ -78,7 +83,7 @@ impl Storage {
 
     /// The hash computed for the compaction at this revision, if it is one of the latest.
     pub(crate) fn compaction_hash(&self, revision: i64) -> Option<KvHash> {
-        self.shared.published.compaction_hashes().at(revision)
+        self.observer.published.compaction_hashes().at(revision)
     }
 
     /// A durable view of everything applied so far, for a client's snapshot or hash.
@@ -141,66 +146,7 @@ impl Storage {
         response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
-    /// Replaces this member's state by the leader's, received as a database file with `message`.
-    /// Blocks until raft has accepted it, or found that this member is not behind it.
-    pub fn take_snapshot<'a>(
-        &self,
-        message: Message,
-        database: impl Into<ImportSource<'a>>,
-    ) -> Result<(), StartError> {
-        let (input, response) = self.import_snapshot(message, database.into())?;
-        // If the raft thread has ended, there is no response.
-        let _ = self.shared.raft.send(input);
-        let rejected = response.blocking_recv();
-        if let Some(received) = rejected.map_err(|_| failed(NodeError::Stopped))? {
-            received.discard();
-        }
-        Ok(())
-    }
-
-    /// Returns the input for raft, and the receiver of the snapshot if raft does not need it.
-    pub(crate) fn import_snapshot(
-        &self,
-        mut message: Message,
-        database: ImportSource<'_>,
-    ) -> Result<(RaftInput, oneshot::Receiver<Option<Box<Received>>>), StartError> {
-        let shared = &self.shared;
-        // The import would overwrite a file that the WAL may depend on.
-        if self.is_installing_snapshot() {
-            return Err(failed("the previous snapshot is not installed yet"));
-        }
-        let received = Received::import(
-            &shared.importer,
-            database,
-            message.get_snapshot(),
-            &shared.settings,
-            &shared.values,
-        )?;
-        shared.v2_keys.follow_snapshot(message.get_snapshot());
-        // Raft's configuration has no other source than the membership.
-        message
-            .mut_snapshot()
-            .mut_metadata()
-            .set_conf_state(received.conf_state());
-        shared.write_snap_file(
-            received.applied(),
-            received.conf_state(),
-            &received.membership(),
-        );
-        let (rejected, response) = oneshot::channel();
-        let input = RaftInput::Snapshot {
-            message: Box::new(message),
-            received: Box::new(received),
-            rejected,
-        };
-        Ok((input, response))
-    }
-
-    pub(crate) fn is_installing_snapshot(&self) -> bool {
-        self.shared.raft_status.snapshot_index() > self.shared.published.applied_index()
-    }
-
-    pub(crate) fn send_apply(&self, input: ApplyInput) -> Result<(), NodeError> {
+    fn send_apply(&self, input: ApplyInput) -> Result<(), NodeError> {
         self.apply.try_send(input).map_err(NodeError::from)
     }
 }

@@ -84,18 +84,26 @@ fn the_lease_clock_waits_for_its_revocations() {
         assert!(granted.iter().all(Result::is_ok));
         // Merged renewals leave out what would wait for the log.
         let checkpoint = node
-            .leases
-            .propose_checkpoint(node.status().term, &[(LeaseId(2), 30)]);
+            .proposals
+            .propose_lease_checkpoint(node.status().term, &[(LeaseId(2), 30)]);
         checkpoint.await.unwrap();
         let ttls = node
             .leases
             .keep_live_alive(&[1, 2, 2001].map(LeaseId))
             .await;
         assert_eq!(ttls.unwrap(), [60, 0, 0]);
-        super::tasks::lease_clock::revoke(&node.leases, node.status().term, &leases).await;
+        super::tasks::lease_clock::revoke(
+            &node.observer,
+            &node.proposals,
+            node.status().term,
+            &leases,
+        )
+        .await;
         assert_eq!(node.leases.by_expiry().count(), 0);
         // The barrier that follows a timeout.
-        let barrier = node.leases.propose_checkpoint(node.status().term, &[]);
+        let barrier = node
+            .proposals
+            .propose_lease_checkpoint(node.status().term, &[]);
         barrier.await.unwrap();
         tokio::task::spawn_blocking(move || running.stop())
             .await
@@ -311,7 +319,7 @@ fn a_physical_compaction_responds_after_history_is_removed() {
             .propose(Caller::Anonymous, Command::Compaction(request))
             .await
             .unwrap();
-        let reader = &running.handle.shared.reader;
+        let reader = &running.parts.stored.reader;
         assert_eq!(reader.intact_record(Revision::new(50, 0)).unwrap(), None);
         assert!(
             reader
@@ -606,14 +614,14 @@ fn a_lease_that_ends_while_its_batch_waits_for_a_revocation_is_not_confirmed() {
         let node = running.handle.clone();
         let batch = [LeaseId(1), LeaseId(2)];
         // Unknown to the state machine, so that only this test ends them.
-        node.shared.leases.with(|leases, now| {
+        node.lease_state.deadlines.with(|leases, now| {
             leases.granted(batch[0], 600, 0, now);
             leases.granted(batch[1], 0, 0, now);
         });
         let mut renewal = Box::pin(node.leases.keep_alive(&batch));
         assert!(futures_util::poll!(&mut renewal).is_pending());
-        node.shared
-            .leases
+        node.lease_state
+            .deadlines
             .with(|leases, _| batch.map(|id| leases.revoked(id)));
         assert_eq!(renewal.await.unwrap(), [0, 0]);
         tokio::task::spawn_blocking(move || running.stop())

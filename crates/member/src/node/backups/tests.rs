@@ -76,11 +76,9 @@ fn names(table: &BackupTable) -> Vec<&str> {
 
 /// Members with skewed clocks take reports, lose their copies, fall back to old ones, and restart
 /// with a clock that has gone back. Once they have polled each other, each has the last report of
-/// every archiver, with its true age. Copies that have passed through a member of an earlier
-/// release lack the details.
+/// every archiver, with its true age.
 #[test]
 fn members_converge_on_the_last_reports() {
-    let mut completed = 0;
     for seed in 0..50 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut members = vec![BackupTable::default(); 4];
@@ -127,15 +125,6 @@ fn members_converge_on_the_last_reports() {
             while !polls.is_empty() {
                 let (to, from) = polls.swap_remove(random.random_range(0..polls.len()));
                 let sent = members[from].all().to_vec();
-                let mut relayed = sent.clone();
-                relayed.iter_mut().for_each(|it| it.details = None);
-                if random.random_bool(0.5) {
-                    members[to].merge(relayed);
-                    completed += members[to]
-                        .active()
-                        .filter(|it| it.details.is_none())
-                        .count();
-                }
                 members[to].merge(sent);
             }
             for table in &members {
@@ -152,7 +141,6 @@ fn members_converge_on_the_last_reports() {
             }
         }
     }
-    assert!(completed > 100, "{completed}");
 }
 
 #[test]

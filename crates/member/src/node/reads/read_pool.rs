@@ -24,6 +24,7 @@ use crate::node::reads::needs::{Need, Needs};
 use crate::node::reads::run_queue::RunQueue;
 use crate::node::writes::admission::Admission;
 use etcd_accounting::{CALL_BYTES, CallStage, Connection, Limit, Meter, Tenant};
+use etcd_storage::store::Values;
 
 /// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is
 /// not received can keep 2 MiB in memory.
@@ -119,6 +120,12 @@ impl ReadPool {
             client.tenant(),
             step,
         );
+    }
+
+    /// Whether reads of records that are not in memory should be left to this pool. Not while it is
+    /// far behind: a read in place slows its caller down, as nothing else would.
+    pub(crate) fn takes_cold_reads(&self, values: &Values) -> bool {
+        values.is_cold() && self.has_room()
     }
 
     pub(crate) fn has_room(&self) -> bool {

@@ -12,7 +12,7 @@ pub(crate) mod online;
 pub(crate) mod protocol;
 pub(crate) mod rebuild;
 mod scrub;
-mod serve;
+pub(crate) mod serve;
 pub(crate) mod state;
 mod unreadable;
 pub(crate) mod values;

@@ -1,11 +1,13 @@
 //! Reads all of the database and the log, at a limited share of one thread's time.
 
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::node::error::Diagnosis;
+use crate::node::observer::Observer;
 use crate::node::repair::state::{RepairKind, RepairTracker};
-use crate::node::settings::AutoRepair;
 use crate::node::storage::Storage;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::BoxError;
@@ -46,46 +48,120 @@ impl Throttle<'_> {
     }
 }
 
-/// Returns the number of bytes verified, and any corruption outside of values.
-pub(super) async fn database(storage: &Storage) -> Result<(u64, Option<Diagnosis>), BoxError> {
-    let member_dir = storage.shared.settings.member_dir.clone();
-    // Without its directory, a file system may have been unmounted.
-    let is_deleted =
-        move || member_dir.join("snap").is_dir() && !Store::exists(&RealDisk, &member_dir);
-    if tokio::task::spawn_blocking(is_deleted).await? {
-        let path = database_path(&storage.shared.settings.member_dir);
-        let cause = format!("{} has been deleted", path.display());
-        return Ok((0, Some(Diagnosis::new(cause.clone(), cause))));
-    }
-    let corrupt_block = blocks(storage).await?;
-    let (mut scrub, mut failures) = (TreeScrub::default(), 0);
-    loop {
-        let mut outcome = Ok(false);
-        match storage.scrub_view().await? {
-            Err(error) => outcome = Err(error),
-            Ok(view) => {
-                let scale = 1 + storage.shared.view().size_bytes / VIEW_SCALE_BYTES;
-                let deadline = Instant::now() + VIEW_MAX * scale as u32;
-                while matches!(outcome, Ok(false))
-                    && Instant::now() < deadline
-                    && let Some(view) = view.get()
-                {
-                    (scrub, outcome) = Throttle(&storage.shared.repairs)
-                        .step(scrub, move |scrub| scrub.step(&view))
-                        .await?;
-                    failures *= u32::from(outcome.is_err());
+pub(super) struct Scrubber {
+    pub(super) observer: Arc<Observer>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) tracker: Arc<RepairTracker>,
+    pub(super) member_dir: PathBuf,
+    /// Whether corrupt blocks are rewritten from the page cache.
+    pub(super) may_rewrite: bool,
+}
+
+impl Scrubber {
+    /// Returns the number of bytes verified, and any corruption outside of values.
+    pub(super) async fn database(&self) -> Result<(u64, Option<Diagnosis>), BoxError> {
+        let member_dir = self.member_dir.clone();
+        // Without its directory, a file system may have been unmounted.
+        let is_deleted =
+            move || member_dir.join("snap").is_dir() && !Store::exists(&RealDisk, &member_dir);
+        if tokio::task::spawn_blocking(is_deleted).await? {
+            let path = database_path(&self.member_dir);
+            let cause = format!("{} has been deleted", path.display());
+            return Ok((0, Some(Diagnosis::new(cause.clone(), cause))));
+        }
+        let corrupt_block = self.blocks().await?;
+        let (mut scrub, mut failures) = (TreeScrub::default(), 0);
+        loop {
+            let mut outcome = Ok(false);
+            match self.storage.scrub_view().await? {
+                Err(error) => outcome = Err(error),
+                Ok(view) => {
+                    let scale = 1 + self.observer.view().size_bytes / VIEW_SCALE_BYTES;
+                    let deadline = Instant::now() + VIEW_MAX * scale as u32;
+                    while matches!(outcome, Ok(false))
+                        && Instant::now() < deadline
+                        && let Some(view) = view.get()
+                    {
+                        (scrub, outcome) = Throttle(&self.tracker)
+                            .step(scrub, move |scrub| scrub.step(&view))
+                            .await?;
+                        failures *= u32::from(outcome.is_err());
+                    }
                 }
             }
-        }
-        match outcome {
-            Ok(false) => {}
-            Ok(true) => return Ok((scrub.bytes, corrupt_block.map(without_data))),
-            // It may have read checksums while a checkpoint wrote them.
-            Err(StoreError::Damaged { .. }) if failures == 0 => failures += 1,
-            Err(error @ StoreError::Damaged { .. }) => {
-                return Ok((scrub.bytes, Some(error.into())));
+            match outcome {
+                Ok(false) => {}
+                Ok(true) => return Ok((scrub.bytes, corrupt_block.map(without_data))),
+                // It may have read checksums while a checkpoint wrote them.
+                Err(StoreError::Damaged { .. }) if failures == 0 => failures += 1,
+                Err(error @ StoreError::Damaged { .. }) => {
+                    return Ok((scrub.bytes, Some(error.into())));
+                }
+                Err(error) => return Err(error.into()),
             }
-            Err(error) => return Err(error.into()),
+        }
+    }
+
+    /// Returns the corruption that remains.
+    async fn blocks(&self) -> Result<Option<StoreError>, BoxError> {
+        let mut generation = self.observer.checkpoint_status.generation();
+        let mut scrub = self
+            .storage
+            .with_store(|store| store.scrub_blocks())
+            .await??;
+        loop {
+            // A replaced file only frees its space once it is closed.
+            let current = self.observer.checkpoint_status.generation();
+            if std::mem::replace(&mut generation, current) != current {
+                scrub = self
+                    .storage
+                    .with_store(|store| store.scrub_blocks())
+                    .await??;
+            }
+            let (is_suspect, rewritten);
+            (scrub, is_suspect) = Throttle(&self.tracker)
+                .step(scrub, |scrub| scrub.step())
+                .await?;
+            match is_suspect? {
+                None => {
+                    let mut unreadable = self.tracker.unreadable_blocks.lock();
+                    unreadable.scrubbed(scrub.has_unreadable_blocks(), Instant::now());
+                    return Ok(scrub.corruption());
+                }
+                Some(true) if self.may_rewrite => {}
+                Some(_) => continue,
+            }
+            (rewritten, scrub) = self
+                .storage
+                .with_store(|store| (scrub.rewrite(store), scrub))
+                .await?;
+            if let count @ 1.. = rewritten? {
+                let details = format!("rewrote {count} blocks of the database from the page cache");
+                self.tracker.repaired(RepairKind::Block, &details);
+            }
+        }
+    }
+
+    /// Returns the number of bytes verified, and the first corrupt segment.
+    pub(super) async fn log(&self) -> Result<(u64, Option<CorruptSegment>), BoxError> {
+        let mut suspected = None;
+        loop {
+            let (mut scrub, mut corrupt) = (
+                self.storage.with_wal(|wal| Ok(wal.scrub())).await??,
+                Ok(None),
+            );
+            while !scrub.is_finished() && corrupt.is_ok() {
+                (scrub, corrupt) = Throttle(&self.tracker)
+                    .step(scrub, |scrub| scrub.step())
+                    .await?;
+            }
+            // A segment may have been purged in the meantime, so only corruption that is found twice
+            // counts.
+            let corrupt = corrupt?;
+            if corrupt.is_none() || corrupt == suspected {
+                return Ok((scrub.bytes, corrupt));
+            }
+            suspected = corrupt;
         }
     }
 }
@@ -96,58 +172,4 @@ fn without_data(error: StoreError) -> Diagnosis {
     let message =
         format!("{cause}. No data is lost: check the disk, and run etcdctl defrag for a new file");
     Diagnosis::new(cause, message)
-}
-
-/// Returns the corruption that remains.
-async fn blocks(storage: &Storage) -> Result<Option<StoreError>, BoxError> {
-    let shared = &storage.shared;
-    let mut generation = shared.checkpoint_status.generation();
-    let mut scrub = storage.with_store(|store| store.scrub_blocks()).await??;
-    loop {
-        // A replaced file only frees its space once it is closed.
-        let current = shared.checkpoint_status.generation();
-        if std::mem::replace(&mut generation, current) != current {
-            scrub = storage.with_store(|store| store.scrub_blocks()).await??;
-        }
-        let (is_suspect, rewritten);
-        (scrub, is_suspect) = Throttle(&shared.repairs)
-            .step(scrub, |scrub| scrub.step())
-            .await?;
-        match is_suspect? {
-            None => {
-                let mut unreadable = shared.repairs.unreadable_blocks.lock();
-                unreadable.scrubbed(scrub.has_unreadable_blocks(), Instant::now());
-                return Ok(scrub.corruption());
-            }
-            Some(true) if shared.settings.auto_repair >= AutoRepair::Data => {}
-            Some(_) => continue,
-        }
-        (rewritten, scrub) = storage
-            .with_store(|store| (scrub.rewrite(store), scrub))
-            .await?;
-        if let count @ 1.. = rewritten? {
-            let details = format!("rewrote {count} blocks of the database from the page cache");
-            shared.repairs.repaired(RepairKind::Block, &details);
-        }
-    }
-}
-
-/// Returns the number of bytes verified, and the first corrupt segment.
-pub(super) async fn log(storage: &Storage) -> Result<(u64, Option<CorruptSegment>), BoxError> {
-    let mut suspected = None;
-    loop {
-        let (mut scrub, mut corrupt) = (storage.with_wal(|wal| Ok(wal.scrub())).await??, Ok(None));
-        while !scrub.is_finished() && corrupt.is_ok() {
-            (scrub, corrupt) = Throttle(&storage.shared.repairs)
-                .step(scrub, |scrub| scrub.step())
-                .await?;
-        }
-        // A segment may have been purged in the meantime, so only corruption that is found twice
-        // counts.
-        let corrupt = corrupt?;
-        if corrupt.is_none() || corrupt == suspected {
-            return Ok((scrub.bytes, corrupt));
-        }
-        suspected = corrupt;
-    }
 }

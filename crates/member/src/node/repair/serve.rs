@@ -1,15 +1,24 @@
 //! Serves the requests of a corrupt member; see `protocol`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::{HeaderValue, Method, Request, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
-use crate::node::handle::NodeHandle;
+use crate::node::directory_ids::KnownDirectories;
+use crate::node::disk_space::DiskSpace;
+use crate::node::members::Members;
+use crate::node::observer::Observer;
 use crate::node::repair::protocol::{self, DiskHealth, REPAIR_PATH, number};
-use crate::node::repair::state::Replacement;
-use crate::node::tasks::snapshot_sender;
+use crate::node::repair::state::{RepairTracker, Replacement};
+use crate::node::repair::values::StoredValues;
+use crate::node::senders::Senders;
+use crate::node::tasks::snapshot_sender::SnapshotSource;
+use crate::node::witness::changes::Witness;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::{BoxError, MemberId, Revision};
@@ -20,17 +29,32 @@ use etcd_platform::net::response::{HttpResponse, JSON, error, not_found, ok};
 
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-impl NodeHandle {
-    pub async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
-        let (identity, headers) = (self.identity(), request.headers());
+pub struct RepairServer {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) witness: Arc<Witness>,
+    pub(crate) senders: Arc<Senders>,
+    pub(crate) snapshots: SnapshotSource,
+    pub(crate) stored: StoredValues,
+    pub(crate) tracker: Arc<RepairTracker>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) directories: Arc<KnownDirectories>,
+    pub(crate) learners_max: usize,
+}
+
+impl RepairServer {
+    pub async fn serve(&self, request: Request<Bytes>) -> HttpResponse {
+        let identity = &self.observer.identity;
+        let headers = request.headers();
         if number(headers, &protocol::CLUSTER_ID, 16) != Some(identity.cluster_id.0) {
             return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
         }
-        let membership = self.view().membership.clone();
+        let membership = self.observer.view().membership.clone();
         let from = number(headers, &protocol::FROM, 16);
         let sender = from.and_then(|id| membership.member(MemberId(id)));
         let is_same = |it: &Member| {
-            let (known, ids) = (self.shared.directories.lock(), named_directories(headers));
+            let (known, ids) = (self.directories.lock(), named_directories(headers));
             has_same_data(identity.restore_id, headers, it.is_published())
                 && known.compare(MemberId(it.id), &ids) == History::Same
         };
@@ -54,20 +78,20 @@ impl NodeHandle {
     }
 
     fn disk_health(&self, sender: Option<u64>) -> Result<HttpResponse, BoxError> {
-        let membership = self.view().membership.clone();
+        let membership = self.observer.view().membership.clone();
         let voters = membership.voter_ids();
-        let own = self.identity().member_id;
-        let is_connected = |id| id == own || self.peers().connected_since(id).is_some();
+        let own = self.observer.id();
+        let is_connected = |id| id == own || self.observer.is_connected(id);
         let health = DiskHealth {
-            is_full: self.shared.disk_space.state().is_full,
-            is_corrupt: self.shared.repairs.state().database_corruption.is_some(),
+            is_full: self.disk_space.state().is_full,
+            is_corrupt: self.tracker.state().database_corruption.is_some(),
             can_repair: true,
-            is_leader: self.status().leader == self.identity().member_id.0,
-            has_witness: self.witness().is_some(),
-            can_use_witness: self.can_use_witness(),
+            is_leader: self.observer.status().leader == self.observer.id().0,
+            has_witness: self.witness.state().is_some(),
+            can_use_witness: self.witness.is_usable(),
             needs_sender: !has_majority(&voters, |id| Some(id.0) != sender && is_connected(id)),
             connected: Some(
-                self.shared
+                self.observer
                     .connected_voters()
                     .iter()
                     .map(|id| id.0)
@@ -78,10 +102,10 @@ impl NodeHandle {
     }
 
     async fn record(&self, revision: Revision) -> Result<HttpResponse, BoxError> {
-        let shared = self.shared.clone();
-        let read = move || match shared.values.remembered(revision) {
+        let stored = self.stored.clone();
+        let read = move || match stored.values.remembered(revision) {
             Some(record) => Ok(Some(record)),
-            None => shared.reader.intact_record(revision),
+            None => stored.reader.intact_record(revision),
         };
         let record = tokio::task::spawn_blocking(read).await??;
         let record = record.ok_or("this member has no intact copy")?;
@@ -90,14 +114,17 @@ impl NodeHandle {
     }
 
     async fn database(&self) -> Result<HttpResponse, BoxError> {
-        let prepared = snapshot_sender::prepare(&self.storage, true).await?;
+        let prepared = self.snapshots.prepare(true).await?;
         // Afterwards, so that it is at least the term in which the snapshot was committed.
-        let term = self.replication().await?.term;
+        let term = self.proposals.replication().await?.term;
         let body = StreamBody::new(prepared.into_stream().map_ok(Frame::data));
         let mut response = ok(BINARY, "").map(|_| body.boxed_unsync());
         let headers = response.headers_mut();
         headers.insert(protocol::TERM, term.into());
-        headers.insert(protocol::DATABASE_BYTES, self.view().size_bytes.into());
+        headers.insert(
+            protocol::DATABASE_BYTES,
+            self.observer.view().size_bytes.into(),
+        );
         Ok(response)
     }
 
@@ -106,24 +133,24 @@ impl NodeHandle {
         let (old, new) = (MemberId(asked.old_id), MemberId(asked.new_id));
         let confirmed = self.proposals.read_index_from_raft().await;
         confirmed.map_err(|error| format!("the other members have no quorum ({error})"))?;
-        let membership = self.view().membership.clone();
+        let membership = self.observer.view().membership.clone();
         if let Some(member) = membership.member(old) {
             if member.peer_urls != asked.peer_urls {
                 return Err(format!("member {old} has other peer URLs").into());
             }
-            if old == self.identity().member_id || self.peers().connected_since(old).is_some() {
+            if old == self.observer.id() || self.observer.is_connected(old) {
                 return Err(format!("member {old} is still running").into());
             }
             let learners = membership
                 .members()
                 .filter(|it| it.is_learner && it.id != old.0);
-            if learners.count() >= self.shared.settings.learners_max {
+            if learners.count() >= self.learners_max {
                 return Err("there is no room for another learner: wait for its promotion, or raise --max-learners".into());
             }
             tracing::warn!("member-id" = %old, "new-member-id" = %new, "replacing a member at its request");
-            let proofs = &self.shared.confirmed_proofs;
-            proofs.lock().replaced.insert(old, member.clone());
-            self.change_members(ConfigurationChange::Remove(old))
+            self.senders.begin_replacement(member);
+            self.members
+                .change(ConfigurationChange::Remove(old))
                 .await?;
         } else if !membership.is_removed(old) {
             return Err(format!("member {old} is unknown").into());
@@ -136,20 +163,21 @@ impl NodeHandle {
                 awaits_promotion: asked.is_voter,
                 ..Member::default()
             };
-            self.change_members(ConfigurationChange::Add(learner))
+            self.members
+                .change(ConfigurationChange::Add(learner))
                 .await?;
         }
-        self.shared.confirmed_proofs.lock().replaced.remove(&old);
+        self.senders.end_replacement(old);
         // They would outlast their member.
-        let alarms = self.view().alarms.list(AlarmType::None as i32);
+        let alarms = self.observer.view().alarms.list(AlarmType::None as i32);
         for alarm in alarms.iter().filter(|alarm| alarm.member_id == old.0) {
             self.proposals
                 .set_alarm(AlarmAction::Deactivate, alarm.alarm(), old)
                 .await;
         }
-        let members: Vec<_> = self.view().membership.members().cloned().collect();
+        let members: Vec<_> = self.observer.view().membership.members().cloned().collect();
         let mut response = ok(JSON, serde_json::to_vec(&members)?);
-        let restore_id = restore_id_header(self.identity().restore_id);
+        let restore_id = restore_id_header(self.observer.identity.restore_id);
         response.headers_mut().insert(RESTORE_ID, restore_id);
         Ok(response)
     }

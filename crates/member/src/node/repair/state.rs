@@ -179,10 +179,16 @@ impl RepairTracker {
         self.is_current.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn needs_saving(&self) -> bool {
-        self.saved
+    /// Like [`Self::save`], on a thread that may block.
+    pub(crate) async fn save_in_background(self: &Arc<Self>) {
+        let is_saved = self
+            .saved
             .try_lock()
-            .is_none_or(|saved| *saved != self.state())
+            .is_some_and(|saved| *saved == self.state());
+        if !is_saved {
+            let tracker = self.clone();
+            let _ = tokio::task::spawn_blocking(move || tracker.save()).await;
+        }
     }
 
     /// Writes the state if it has changed. Blocks.

@@ -24,7 +24,9 @@ use etcd_base::types::Revision;
 use etcd_core::membership::Member;
 use etcd_core::reaction::directory_ids::DirectoryIds;
 use etcd_platform::net::{HttpClient, HttpOptions};
-use etcd_storage::store::{CorruptionHandler, RevisionRow, is_record_of, shown_key};
+use etcd_storage::store::{
+    Corruption, CorruptionHandler, Reader, RevisionRow, Values, is_record_of, shown_key,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The runtime also carries raft's messages, so its threads wait much less than an election
@@ -44,13 +46,22 @@ thread_local! {
     pub(crate) static IS_APPLYING: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The values in this member's database, and which of them are corrupt.
+#[derive(Clone)]
+pub(crate) struct StoredValues {
+    pub(crate) values: Arc<Values>,
+    /// Reads the last checkpoint.
+    pub(crate) reader: Reader,
+    pub(crate) corruption: Arc<Corruption>,
+}
+
 pub(crate) struct ValueFetcher {
     is_enabled: bool,
     own: u64,
     client: RepairClient,
     /// Weak, because the state refers to the database, and that to this.
     published: Weak<ApplyStatus>,
-    repairs: Arc<RepairTracker>,
+    tracker: Arc<RepairTracker>,
     fetches: Arc<Semaphore>,
     /// Until when the runtime's threads, the apply thread and others do not fetch.
     backoff: Mutex<[Option<Instant>; 3]>,
@@ -73,7 +84,7 @@ impl ValueFetcher {
         identity: &Identity,
         directory_ids: &DirectoryIds,
         published: &Arc<ApplyStatus>,
-        repairs: &Arc<RepairTracker>,
+        tracker: &Arc<RepairTracker>,
     ) -> Self {
         // A connection does not outlast the runtime that has opened it.
         let http = HttpClient::new(HttpOptions {
@@ -86,7 +97,7 @@ impl ValueFetcher {
             own: identity.member_id.0,
             client: RepairClient::new(http, ids, identity.restore_id).naming(directory_ids),
             published: Arc::downgrade(published),
-            repairs: repairs.clone(),
+            tracker: tracker.clone(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             backoff: Mutex::default(),
         }
@@ -104,7 +115,7 @@ impl CorruptionHandler for ValueFetcher {
             Err(_) => (2, TIMEOUT),
         };
         let is_backing_off = self.backoff.lock()[class].is_some_and(|it| Instant::now() < it);
-        let has_silent_peer = &self.repairs.has_silent_peer;
+        let has_silent_peer = &self.tracker.has_silent_peer;
         has_silent_peer.fetch_and(!others.is_empty(), Ordering::Relaxed);
         if !self.is_enabled || others.is_empty() || is_backing_off {
             return None;
@@ -137,7 +148,7 @@ impl CorruptionHandler for ValueFetcher {
     }
 
     fn notify(&self) {
-        self.repairs.changed.notify_one();
+        self.tracker.changed.notify_one();
     }
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use prost::Message;
 
-use crate::node::settings::Identity;
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::settings::{Identity, Settings};
 use etcd_base::pb::raftpb::ConfChange;
 use etcd_base::types::MemberId;
 use etcd_core::machine::Published;
@@ -93,8 +93,8 @@ pub(crate) fn state_restored(state: &Published, metadata: &Metadata, compacted: 
 }
 
 /// Logged before and after a snapshot from the leader replaces the state.
-pub(crate) fn installing(what: &str, shared: &Shared, (index, term): (u64, u64)) {
-    let status = shared.status();
+pub(crate) fn installing(what: &str, observer: &Observer, (index, term): (u64, u64)) {
+    let status = observer.status();
     tracing::info!(
         "current-snapshot-index" = status.checkpoint_index,
         "current-applied-index" = status.applied_index,
@@ -105,15 +105,14 @@ pub(crate) fn installing(what: &str, shared: &Shared, (index, term): (u64, u64))
 }
 
 /// A sole voter does not wait for an election timeout.
-pub(crate) fn fast_forwarding(shared: &Shared) {
-    let settings = &shared.settings;
+pub(crate) fn fast_forwarding(own: MemberId, settings: &Settings) {
     let ticks = settings.election_ticks();
     let time = |ticks: usize| {
         GoDuration::from(settings.heartbeat_interval * u32::try_from(ticks).unwrap_or(u32::MAX))
     };
     let forward = ticks.saturating_sub(1);
     tracing::info!(
-        "local-member-id" = %shared.identity.member_id,
+        "local-member-id" = %own,
         "forward-ticks" = forward,
         "forward-duration" = %time(forward),
         "election-ticks" = ticks,

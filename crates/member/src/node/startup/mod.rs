@@ -12,3 +12,4 @@ pub(crate) mod open;
 pub(crate) mod pipeline;
 pub(crate) mod start;
 pub(crate) mod state;
+pub(super) mod tasks;

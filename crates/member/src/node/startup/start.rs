@@ -2,9 +2,8 @@
 
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -15,27 +14,22 @@ use crate::node::error::{Exclusion, Failure, StartError};
 use crate::node::handle::NodeHandle;
 use crate::node::host::Limits;
 use crate::node::messages::RaftInput;
-use crate::node::reads::read_pool::{Lane, SPARE_THREADS};
-use crate::node::repair::online;
+use crate::node::reads::read_pool::{Lane, ReadPool, SPARE_THREADS};
+use crate::node::repair::online::Repairs;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::settings::Settings;
-use crate::node::shared::Shared;
-use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
-use crate::node::startup::{first_run, forcing, open};
-use crate::node::tasks::{
-    background, backup_reports, compaction, corruption, forwarded, full_disk, learners,
-    lease_clock, objections, promotion, renewals, snapshot_receiver, snapshot_sender, space,
-    versions, witness_setting,
+use crate::node::startup::pipeline::{
+    Assembled, Parts, Stages, Surroundings, assemble, rejoin_advice,
 };
+use crate::node::startup::{first_run, forcing, open, tasks};
+use crate::node::tasks::background;
 use crate::node::threads::stage::run;
-use crate::node::witness;
-use crate::node::writes::responses;
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
 use etcd_core::raft::Rejected;
 
 /// What a thread needs to report its failure.
-type Reporter = (mpsc::UnboundedSender<Failure>, Weak<Shared>, StartSpace);
+type Reporter = (mpsc::UnboundedSender<Failure>, Weak<Repairs>, StartSpace);
 
 pub struct Running {
     pub handle: NodeHandle,
@@ -46,6 +40,7 @@ pub struct Running {
     /// Drain requests, made before this member is removed. Each gets its response when the
     /// in-flight calls have finished.
     pub drains: mpsc::Receiver<oneshot::Sender<()>>,
+    pub(crate) parts: Parts,
     threads: Vec<JoinHandle<()>>,
     /// Background tasks that have not been started.
     tasks: Vec<BoxFuture<'static, ()>>,
@@ -74,78 +69,46 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         directories: Arc::new(directories),
         simulated_host: None,
     };
-    let (node, stages, channels) = assemble(opened, settings, surroundings)?;
-    let shared = &node.shared;
+    let retry = surroundings.limits.retry;
+    let Assembled {
+        node,
+        parts,
+        stages,
+        channels,
+    } = assemble(opened, settings, surroundings)?;
     let fetcher = ValueFetcher::new(
-        &shared.settings,
-        &shared.identity,
+        &node.settings,
+        node.identity(),
         &own_ids,
-        &shared.published,
-        &shared.repairs,
+        &node.observer.published,
+        &parts.tracker,
     );
-    shared.corruption.set_handler(Arc::new(fetcher));
-    let (failure_sender, removed) = (channels.inbox.failures.clone(), &channels.inbox.removed);
-    let reporter = (failure_sender.clone(), Arc::downgrade(shared), space);
-    let threads = spawn_threads(stages, shared, cores, &reporter)?;
-    let (proposals, storage) = (|| node.proposals.clone(), || node.storage.clone());
-    let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
-        Box::pin(responses::deliver(channels.responses)),
-        Box::pin(background::follow_effects(
-            proposals(),
-            storage(),
-            channels.effects,
-            removed.clone(),
-        )),
-        Box::pin(snapshot_sender::run(storage(), channels.snapshots_wanted)),
-        Box::pin(snapshot_receiver::run(
-            storage(),
-            channels.snapshots_incoming,
-        )),
-        Box::pin(shared.clients.clone().run()),
-        Box::pin(forwarded::run(shared.clone(), channels.diverted)),
-        Box::pin(lease_clock::run(node.leases.clone())),
-        Box::pin(renewals::run(shared.clone(), channels.renewals)),
-        Box::pin(objections::run(
-            channels.inbox.clone(),
-            rejoin_advice(&shared.settings),
-        )),
-        Box::pin(versions::run(proposals())),
-        Box::pin(promotion::run(node.clone())),
-        Box::pin(witness::task::run(
-            shared.clone(),
-            channels.witness_health,
-            channels.witness_requests,
-        )),
-        Box::pin(backup_reports::run(shared.clone())),
-        Box::pin(space::run(proposals())),
-        Box::pin(learners::run(shared.clone())),
-        Box::pin(full_disk::run(
-            storage(),
-            proposals(),
-            reserve_disk,
-            failure_sender.clone(),
-        )),
-        Box::pin(online::run(storage(), proposals(), failure_sender)),
-    ];
-    tasks.extend(chosen_tasks(&node));
+    parts.stored.corruption.set_handler(Arc::new(fetcher));
+    let reporter = (
+        parts.inbox.failures.clone(),
+        Arc::downgrade(&node.repairs),
+        space,
+    );
+    let threads = spawn_threads(stages, &node.read_pool, retry, cores, &reporter)?;
     Ok(Running {
+        tasks: tasks::all(&node, &parts, channels.tasks, reserve_disk),
         handle: node,
         failures: channels.failures,
-        removed: removed.subscribe(),
+        removed: parts.inbox.removed.subscribe(),
         drains: channels.drains,
+        parts,
         threads,
-        tasks,
     })
 }
 
 /// In the order in which they stop.
 fn spawn_threads(
     stages: Stages,
-    shared: &Shared,
+    read_pool: &Arc<ReadPool>,
+    retry: Duration,
     cores: usize,
     reporter: &Reporter,
 ) -> Result<Vec<JoinHandle<()>>, Failure> {
-    let retry = shared.limits.retry;
     let mut threads = vec![
         spawn("raft", reporter, move || run(stages.raft, retry))?,
         spawn("wal", reporter, move || run(stages.wal, retry))?,
@@ -165,39 +128,15 @@ fn spawn_threads(
             ("scan", Lane::Scans),
             ("scan", Lane::Scans),
         ] {
-            let read_pool = shared.read_pool.clone();
+            let read_pool = read_pool.clone();
             threads.push(spawn(name, reporter, move || Ok(read_pool.run(lane)))?);
         }
     }
     for _ in 0..SPARE_THREADS {
-        let read_pool = shared.read_pool.clone();
+        let read_pool = read_pool.clone();
         threads.push(spawn("read", reporter, move || Ok(read_pool.run_spare()))?);
     }
     Ok(threads)
-}
-
-/// Background tasks that only some settings ask for.
-fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
-    let settings = &node.shared.settings;
-    let (proposals, storage) = (|| node.proposals.clone(), || node.storage.clone());
-    let checks = settings.corruption_checks;
-    let tasks = [
-        (settings.hurries_first_election)
-            .then(|| background::fast_forward_first_election(node.shared.clone()).boxed()),
-        (settings.scrub_interval)
-            .map(|interval| online::scrub_periodically(storage(), proposals(), interval).boxed()),
-        (settings.witness.location.clone())
-            .map(|location| witness_setting::run(node.clone(), location).boxed()),
-        (checks.periodic).map(|interval| {
-            corruption::check_periodically(storage(), proposals(), interval).boxed()
-        }),
-        (checks.compactions).map(|interval| {
-            corruption::check_compactions(storage(), proposals(), interval).boxed()
-        }),
-        (settings.auto_compaction)
-            .map(|mode| compaction::compact_automatically(proposals(), mode).boxed()),
-    ];
-    tasks.into_iter().flatten().collect()
 }
 
 impl Running {
@@ -212,13 +151,14 @@ impl Running {
     /// compares its data with the other members'; after an error it must not serve.
     pub fn ready(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
         let node = self.handle.clone();
+        let v2_keys = self.parts.v2_keys.clone();
         async move {
-            let settings = &node.shared.settings;
-            if settings.corruption_checks.initial && settings.bootstrap.is_none() {
-                corruption::check_before_serving(&node.storage).await?;
+            if node.settings.corruption_checks.initial && node.settings.bootstrap.is_none() {
+                tasks::hash_checker(&node).check_before_serving().await?;
             }
-            background::until_no_v2_keys(&node.proposals).await;
-            background::publish_attributes(&node.proposals).await;
+            background::until_no_v2_keys(&node.observer, &node.proposals, &node.peers, &v2_keys)
+                .await;
+            background::publish_attributes(&node.observer, &node.proposals).await;
             Ok(())
         }
     }
@@ -232,10 +172,9 @@ impl Running {
     /// Like [`Self::stop`], but reports a failure on the way, such as that of the final checkpoint.
     /// A failure ends the wait.
     pub fn try_stop(mut self) -> Result<(), Failure> {
-        let shared = &self.handle.shared;
-        let _ = shared.raft.send(RaftInput::Stop);
-        shared.peers.stop();
-        shared.read_pool.stop();
+        let _ = self.parts.raft.send(RaftInput::Stop);
+        self.handle.peers.stop();
+        self.handle.read_pool.stop();
         let mut first_failure = || {
             let mut failures = std::iter::from_fn(|| self.failures.try_recv().ok());
             failures.find(|it| !it.is_orderly).map_or(Ok(()), Err)
@@ -247,7 +186,7 @@ impl Running {
         }
         // Otherwise the next start verifies the whole file. Background jobs may hold it for much
         // longer.
-        if let Err(error) = shared.reader.close_database() {
+        if let Err(error) = self.parts.stored.reader.close_database() {
             tracing::warn!(%error, "failed to close the database; its last checkpoint is durable");
         }
         Ok(())
@@ -259,7 +198,7 @@ fn spawn(
     reporter: &Reporter,
     run: impl FnOnce() -> Result<(), BoxError> + Send + 'static,
 ) -> Result<JoinHandle<()>, Failure> {
-    let (failures, shared, space) = reporter.clone();
+    let (failures, repairs, space) = reporter.clone();
     let thread = std::thread::Builder::new().name(name.to_owned());
     let spawned = thread.spawn(move || {
         if let Err(error) = run() {
@@ -274,9 +213,9 @@ fn spawn(
                 )),
                 _ => None,
             };
-            let corruption = shared
+            let corruption = repairs
                 .upgrade()
-                .and_then(|it| online::fatal_corruption(&it.reader, &it.repairs, Some(&error)));
+                .and_then(|it| it.fatal_corruption(Some(&error)));
             let _ = failures.send(match (cause, corruption) {
                 (Some(cause), _) => Failure::from(Exclusion::Diverged {
                     cause,

@@ -189,7 +189,6 @@ mod tests {
     use super::*;
     use crate::node::messages::RaftDriver;
     use crate::node::startup::open::Opened;
-    use crate::node::tasks::{snapshot_receiver, snapshot_sender};
     use crate::node::{Bootstrap, Running, WatchStream, open, start};
     use crate::test_support::{put, runtime, settings};
     use etcd_base::disk::{Fault, RealDisk, SimulatedDisk};
@@ -230,14 +229,14 @@ mod tests {
         // Both formats in turn.
         static IS_NATIVE: AtomicBool = AtomicBool::new(false);
         let is_native = IS_NATIVE.fetch_not(Ordering::Relaxed);
-        let prepared = snapshot_sender::prepare(&leader.handle.storage, is_native);
+        let prepared = leader.parts.snapshot_source.prepare(is_native);
         let prepared = prepared.await.unwrap();
-        let shared = &follower.handle.shared;
+        let observer = &follower.handle.observer;
         let (from, to) = (
             leader.handle.identity().member_id.0,
-            shared.identity.member_id.0,
+            observer.identity.member_id.0,
         );
-        shared.raft_status.pretend_leader(from);
+        observer.raft_status.pretend_leader(from);
         let metadata = prepared.snapshot.get_metadata();
         let message = Message {
             msg_type: MessageType::MsgSnapshot as i32,
@@ -255,7 +254,11 @@ mod tests {
         follower: &Running,
         (message, database): (Message, SnapshotBody),
     ) -> Result<(), SnapshotRejected> {
-        snapshot_receiver::receive(&follower.handle.storage, message, database).await
+        follower
+            .parts
+            .snapshot_receiver
+            .receive(message, database)
+            .await
     }
 
     /// Sends the state of one member to another, and waits until it is installed.
@@ -267,7 +270,7 @@ mod tests {
         let mut paused = Box::pin(follower.handle.storage.ask(move |_| held.recv()));
         assert!(futures_util::FutureExt::now_or_never(&mut paused).is_none());
         receive(follower, (message, database)).await.unwrap();
-        let snap_dir = follower.handle.shared.settings.member_dir.join("snap");
+        let snap_dir = follower.handle.settings.member_dir.join("snap");
         let names = RealDisk.names(&snap_dir).unwrap();
         let ending = format!("-{index:016x}.snap");
         assert!(names.iter().any(|it| it.ends_with(&ending)), "{names:?}");
@@ -320,13 +323,19 @@ mod tests {
     /// None of them leaves anything behind.
     async fn rejects_bad_snapshots(leader: &Running, follower: &Running) {
         let is_unchanged = || {
-            let snap_dir = follower.handle.shared.settings.member_dir.join("snap");
+            let snap_dir = follower.handle.settings.member_dir.join("snap");
             let is_clean = RealDisk.names(&snap_dir).unwrap() == ["db"];
-            is_clean && !follower.handle.shared.importer.has_imported().unwrap()
+            is_clean
+                && !follower
+                    .parts
+                    .snapshot_receiver
+                    .importer
+                    .has_imported()
+                    .unwrap()
         };
         let unread = || stream::once(async { panic!("it is read") });
         let (stranger, _) = prepare(leader, follower).await;
-        follower.handle.shared.raft_status.pretend_leader(7);
+        follower.handle.observer.raft_status.pretend_leader(7);
         let rejected = receive(follower, (stranger, Box::pin(unread()))).await;
         assert!(matches!(rejected, Err(SnapshotRejected::Rejected(_))));
 
@@ -385,7 +394,7 @@ mod tests {
             let mut leader = start(settings(directories[0].path())).unwrap();
             leader.spawn_tasks();
             leader.ready().await.unwrap();
-            let added = leader.handle.change_members(ConfigurationChange::Add(learner));
+            let added = leader.handle.members.change(ConfigurationChange::Add(learner));
  added.await.unwrap();
             let mut follower = start(follower_settings.clone()).unwrap();
             follower.spawn_tasks();

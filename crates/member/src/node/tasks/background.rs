@@ -1,23 +1,19 @@
-//! Background tasks of a member: publishing itself, starting the first election early, and acting
-//! on applied entries.
+//! What a member does once it has started: publishing itself, and starting the first election early.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
-use crate::node::shared::Shared;
-use crate::node::startup::lines;
-use crate::node::storage::Storage;
-use crate::node::tasks::versions;
+use crate::node::observer::Observer;
+use crate::node::v2_keys::ReceivedV2Keys;
 use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use etcd_base::types::MemberId;
-use etcd_core::machine::{Command, Effect};
+use etcd_core::machine::Command;
+use etcd_peer::Peers;
 
 /// Delay before one of the member's own proposals is retried.
 const RETRY: Duration = Duration::from_millis(500);
@@ -31,40 +27,38 @@ const FAST_FORWARD_PEERS_MIN: usize = 2;
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 /// Interval at which a starting member looks whether it has received a snapshot.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(50);
-/// Time for which a removed member continues to run, as in etcd.
-const DRAIN: Duration = Duration::from_secs(1);
 
 /// Keeps a new member from publishing itself while it would drop keys of the v2 API, so that
 /// it does not count as started, and replaces no other member. It stays in raft: a quorum may need
 /// it, and it continues once those keys are deleted.
-pub(crate) async fn until_no_v2_keys(proposals: &Proposals) {
-    let shared = &proposals.shared;
-    let own = shared.identity.member_id;
+pub(crate) async fn until_no_v2_keys(
+    observer: &Observer,
+    proposals: &Proposals,
+    peers: &Peers,
+    v2_keys: &ReceivedV2Keys,
+) {
+    let own = observer.id();
     let is_published = || {
-        let membership = shared.view().membership.clone();
+        let membership = observer.view().membership.clone();
         membership.member(own).is_some_and(|it| it.is_published())
     };
     let (mut began, mut reported) = (Instant::now(), None);
-    while shared.v2_keys.are_followed() && !is_published() {
-        let leader = MemberId(shared.raft_status.leader());
+    while v2_keys.are_followed() && !is_published() {
+        let leader = MemberId(observer.raft_status.leader());
         if leader.0 == 0 {
-            if began.elapsed() >= shared.settings.request_timeout() {
-                warn_unpublished(shared, &shared.timeout());
+            if began.elapsed() >= observer.request_timeout {
+                warn_unpublished(observer, &observer.timeout());
                 began = Instant::now();
             }
             tokio::time::sleep(CATCH_UP_PAUSE).await;
             continue;
         }
         // A leader that runs this server is past that decision, though its log may have such keys.
-        if leader != own && shared.peers.accepts_native_snapshots(leader).await {
+        if leader != own && peers.accepts_native_snapshots(leader).await {
             break;
         }
         // Later entries may delete the keys of earlier ones.
-        match proposals
-            .read_index()
-            .await
-            .map(|()| shared.v2_keys.check())
-        {
+        match proposals.read_index().await.map(|()| v2_keys.check()) {
             Ok(Ok(())) => break,
             Ok(Err(rejection)) => {
                 let error = Some(rejection.to_string());
@@ -73,16 +67,16 @@ pub(crate) async fn until_no_v2_keys(proposals: &Proposals) {
                     reported = error;
                 }
             }
-            Err(error) => warn_unpublished(shared, &error),
+            Err(error) => warn_unpublished(observer, &error),
         }
         tokio::time::sleep(RETRY).await;
     }
-    shared.v2_keys.forget();
+    v2_keys.forget();
 }
 
-fn warn_unpublished(shared: &Shared, error: &NodeError) {
+fn warn_unpublished(observer: &Observer, error: &NodeError) {
     tracing::warn!(
-        "local-member-id" = %shared.identity.member_id,
+        "local-member-id" = %observer.id(),
         %error,
         "failed to publish local member to cluster through raft"
     );
@@ -90,9 +84,8 @@ fn warn_unpublished(shared: &Shared, error: &NodeError) {
 
 /// Publishes name and client URLs through the log. Returns when that is applied and the member is
 /// ready.
-pub(crate) async fn publish_attributes(proposals: &Proposals) {
-    let shared = &proposals.shared;
-    let identity = &shared.identity;
+pub(crate) async fn publish_attributes(observer: &Observer, proposals: &Proposals) {
+    let identity = &observer.identity;
     loop {
         let publish = Command::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
             member_id: identity.member_id.0,
@@ -101,11 +94,11 @@ pub(crate) async fn publish_attributes(proposals: &Proposals) {
                 client_urls: identity.client_urls.clone(),
             }),
         });
-        let known = shared.raft_status.snapshot_index();
+        let known = observer.raft_status.snapshot_index();
         let published = tokio::select! {
             published = proposals.propose(None, publish) => published,
             // The entry may be in a snapshot, and then nothing responds to it.
-            () = until_snapshot_after(shared, known) => continue,
+            () = until_snapshot_after(observer, known) => continue,
         };
         match published {
             Ok(_) => break,
@@ -113,7 +106,7 @@ pub(crate) async fn publish_attributes(proposals: &Proposals) {
             // applied.
             Err(NodeError::TooManyRequests) => tokio::time::sleep(CATCH_UP_PAUSE).await,
             Err(error) => {
-                warn_unpublished(shared, &error);
+                warn_unpublished(observer, &error);
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -126,82 +119,40 @@ pub(crate) async fn publish_attributes(proposals: &Proposals) {
             identity.client_urls.join(" ")
         ),
         "cluster-id" = %identity.cluster_id,
-        "publish-timeout" = %etcd_platform::logging::GoDuration::from(shared.settings.request_timeout()),
+        "publish-timeout" = %etcd_platform::logging::GoDuration::from(observer.request_timeout),
         "published local member to cluster through raft"
     );
 }
 
-async fn until_snapshot_after(shared: &Shared, index: u64) {
-    while shared.raft_status.snapshot_index() <= index {
+async fn until_snapshot_after(observer: &Observer, index: u64) {
+    while observer.raft_status.snapshot_index() <= index {
         tokio::time::sleep(SNAPSHOT_POLL).await;
     }
 }
 
 /// Starts the first election before the timeout once enough other members are connected.
-pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
-    let own = shared.identity.member_id.0;
+pub(crate) async fn fast_forward_first_election(
+    observer: Arc<Observer>,
+    proposals: Arc<Proposals>,
+    ticks: usize,
+) {
+    let own = observer.id().0;
     let polls = FAST_FORWARD_WINDOW.as_millis() / FAST_FORWARD_INTERVAL.as_millis();
     for _ in 0..polls {
         tokio::time::sleep(FAST_FORWARD_INTERVAL).await;
-        let membership = shared.view().membership.clone();
-        let is_there = |id| shared.is_connected(MemberId(id));
+        let membership = observer.view().membership.clone();
+        let is_there = |id| observer.is_connected(MemberId(id));
         let others = membership.members().filter(|member| member.id != own);
         if others.filter(|member| is_there(member.id)).count() >= FAST_FORWARD_PEERS_MIN {
-            let ticks = shared.settings.election_ticks();
             tracing::info!(
-                "local-member-id" = %shared.identity.member_id,
+                "local-member-id" = %observer.id(),
                 "forward-ticks" = ticks.saturating_sub(2),
                 "election-ticks" = ticks,
                 "active-remote-members" = FAST_FORWARD_PEERS_MIN,
                 "initialized peer connections; fast-forwarding election ticks"
             );
-            let _ = shared.raft.try_send(RaftInput::FastForwardElection);
+            let _ = proposals.send(RaftInput::FastForwardElection);
             return;
-        }
-    }
-}
-
-/// A member that is behind may have yet to apply the compaction that makes room.
-async fn raise_if_still_full(proposals: Proposals) {
-    let shared = &proposals.shared;
-    let is_due =
-        || shared.is_voter() && shared.view().has_exceeded_quota && !shared.has_raised_no_space();
-    if is_due() && proposals.read_index().await.is_ok() && is_due() {
-        proposals.raise_no_space().await;
-    }
-}
-
-/// Handles effects that require a proposal by this member.
-pub(crate) async fn follow_effects(
-    proposals: Proposals,
-    storage: Arc<Storage>,
-    mut effects: mpsc::UnboundedReceiver<Effect>,
-    removed: watch::Sender<bool>,
-) {
-    let mut raising = JoinSet::new();
-    while let Some(effect) = effects.recv().await {
-        match effect {
-            // Every entry above the quota has this effect.
-            Effect::QuotaExceeded if raising.try_join_next().is_some() || raising.is_empty() => {
-                raising.spawn(raise_if_still_full(proposals.clone()));
-            }
-            Effect::LeaseRevoked(lease) => proposals.shared.clients.lease_revoked(lease),
-            Effect::ConfigurationDecided(change) => {
-                lines::configuration(&proposals.shared.identity, &change);
-                let own = proposals.shared.identity.member_id;
-                if proposals.shared.view().membership.is_removed(own) {
-                    // Until then it helps the other members to commit the change.
-                    let removed = removed.clone();
-                    tokio::spawn(async move {
-                        tokio::time::sleep(DRAIN).await;
-                        removed.send_replace(true);
-                    });
-                }
-            }
-            Effect::ClusterVersionChanged { former } => {
-                versions::announce(&storage, former.as_deref());
-            }
-            _ => {}
         }
     }
 }

@@ -14,7 +14,8 @@ use futures_util::future::join_all;
 use http::{Request, StatusCode};
 
 use crate::node::error::{Failure, NodeError};
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::peer_client::PeerClient;
 use crate::node::storage::Storage;
 use crate::node::writes::proposals::Proposals;
 use etcd_accounting::Meter;
@@ -50,121 +51,288 @@ struct PeerHash {
 /// The other members, each with its response if there was one.
 type PeerHashes = Vec<(MemberId, Option<PeerHash>)>;
 
-/// Compares this member's data with the other members'. If it differs, this member must not serve.
-pub(crate) async fn check_before_serving(storage: &Storage) -> Result<(), Failure> {
-    let shared = &storage.shared;
-    let own = shared.identity.member_id;
-    tracing::info!(
-        "local-member-id" = %own,
-        timeout = %GoDuration::from(shared.settings.request_timeout()),
-        "starting initial corruption check"
-    );
-    let log = |reason: &str| tracing::error!(error = reason, "checkInitialHashKV failed");
-    let began = Instant::now();
-    let ours = storage
-        .hash_kv(&Meter::default(), 0)
-        .await
-        .map_err(|error| {
-            let reason = format!("{own} failed to fetch hash ({error})");
-            log(&reason);
-            Failure::new("start", reason)
-        })?;
-    let responses = ask_voters(shared, &ours, began.elapsed().min(INITIAL_HASH_TIME_MAX)).await;
-    let (others, compared) = (responses.len(), comparable(&ours, &responses).count());
-    let differs = |response: &PeerHash| {
-        response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
-    };
-    let mut objectors = BTreeSet::new();
-    for (member, response) in responses {
-        if let Some(response) = response.filter(differs) {
-            objectors.insert(member);
-            tracing::warn!(
-                "local-member-id" = %own,
-                "local-member-revision" = ours.revision,
-                "local-member-compact-revision" = ours.compact_revision,
-                "local-member-hash" = ours.hash,
-                "remote-peer-id" = %member,
-                "remote-peer-revision" = response.revision,
-                "remote-peer-compact-revision" = response.hash.compact_revision,
-                "remote-peer-hash" = response.hash.hash,
-                "found different hash values from remote peer"
-            );
-        }
-    }
-    if !objectors.is_empty() {
-        let reason = format!("{own} found data inconsistency with peers");
-        log(&reason);
-        return Err(
-            match rejection::judge(&shared.view().membership.voter_ids(), &objectors) {
-                Standing::Diverged => Failure::rejected(format!("{reason}: {REBUILD}")),
-                _ => Failure::new(
-                    "start",
-                    format!(
-                        "{reason}: compare the others with etcdctl endpoint hashkv, and stop the member that differs from the majority"
-                    ),
-                ),
-            },
-        );
-    }
-    // etcd starts as well, but reports that the check has passed.
-    if compared == 0 && others > 0 {
-        tracing::warn!(
-            "local-member-id" = %own,
-            fix = "compare the members with etcdctl endpoint hashkv --cluster",
-            "skipped the initial corruption check: no other member has returned a comparable hash"
-        );
-    } else {
+#[derive(Clone)]
+pub(crate) struct HashChecker {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) client: Arc<PeerClient>,
+}
+
+impl HashChecker {
+    /// Compares this member's data with the other members'. If it differs, this member must not serve.
+    pub(crate) async fn check_before_serving(&self) -> Result<(), Failure> {
+        let own = self.observer.id();
         tracing::info!(
             "local-member-id" = %own,
-            "number-of-peers-checked" = compared,
-            "initial corruption checking passed; no corruption"
+            timeout = %GoDuration::from(self.observer.request_timeout),
+            "starting initial corruption check"
         );
+        let log = |reason: &str| tracing::error!(error = reason, "checkInitialHashKV failed");
+        let began = Instant::now();
+        let ours = self
+            .storage
+            .hash_kv(&Meter::default(), 0)
+            .await
+            .map_err(|error| {
+                let reason = format!("{own} failed to fetch hash ({error})");
+                log(&reason);
+                Failure::new("start", reason)
+            })?;
+        let responses = self
+            .ask_voters(&ours, began.elapsed().min(INITIAL_HASH_TIME_MAX))
+            .await;
+        let (others, compared) = (responses.len(), comparable(&ours, &responses).count());
+        let differs = |response: &PeerHash| {
+            response.hash.compact_revision == ours.compact_revision
+                && response.hash.hash != ours.hash
+        };
+        let mut objectors = BTreeSet::new();
+        for (member, response) in responses {
+            if let Some(response) = response.filter(differs) {
+                objectors.insert(member);
+                tracing::warn!(
+                    "local-member-id" = %own,
+                    "local-member-revision" = ours.revision,
+                    "local-member-compact-revision" = ours.compact_revision,
+                    "local-member-hash" = ours.hash,
+                    "remote-peer-id" = %member,
+                    "remote-peer-revision" = response.revision,
+                    "remote-peer-compact-revision" = response.hash.compact_revision,
+                    "remote-peer-hash" = response.hash.hash,
+                    "found different hash values from remote peer"
+                );
+            }
+        }
+        if !objectors.is_empty() {
+            let reason = format!("{own} found data inconsistency with peers");
+            log(&reason);
+            return Err(
+                match rejection::judge(&self.observer.view().membership.voter_ids(), &objectors) {
+                    Standing::Diverged => Failure::rejected(format!("{reason}: {REBUILD}")),
+                    _ => Failure::new(
+                        "start",
+                        format!(
+                            "{reason}: compare the others with etcdctl endpoint hashkv, and stop the member that differs from the majority"
+                        ),
+                    ),
+                },
+            );
+        }
+        // etcd starts as well, but reports that the check has passed.
+        if compared == 0 && others > 0 {
+            tracing::warn!(
+                "local-member-id" = %own,
+                fix = "compare the members with etcdctl endpoint hashkv --cluster",
+                "skipped the initial corruption check: no other member has returned a comparable hash"
+            );
+        } else {
+            tracing::info!(
+                "local-member-id" = %own,
+                "number-of-peers-checked" = compared,
+                "initial corruption checking passed; no corruption"
+            );
+        }
+        Ok(())
     }
-    Ok(())
-}
 
-/// Compares all data periodically while this member leads. Never ends.
-pub(crate) async fn check_periodically(
-    storage: Arc<Storage>,
-    proposals: Proposals,
-    interval: Duration,
-) {
-    loop {
-        tokio::time::sleep(interval).await;
-        if storage.shared.is_leader()
-            && let Err(error) = check_all_data(&storage, &proposals).await
-        {
-            tracing::warn!(%error, "failed to check hash kv");
+    /// Compares all data periodically while this member leads. Never ends.
+    pub(crate) async fn check_periodically(self, interval: Duration) {
+        loop {
+            tokio::time::sleep(interval).await;
+            if self.observer.is_leader()
+                && let Err(error) = self.check_all_data().await
+            {
+                tracing::warn!(%error, "failed to check hash kv");
+            }
         }
     }
-}
 
-async fn check_all_data(storage: &Storage, proposals: &Proposals) -> Result<(), NodeError> {
-    let shared = &storage.shared;
-    let began = Instant::now();
-    let before = storage.hash_kv(&Meter::default(), 0).await?;
-    let took = began.elapsed();
-    let responses = ask_voters(shared, &before, took).await;
-    proposals.read_index().await?;
-    let revision = shared.view().mvcc.revision();
-    let after = storage.hash_kv(&Meter::default(), 0).await?;
-    let own = shared.identity.member_id;
-    if let Some((member, reason)) = suspect(own, (before, after), revision, &responses) {
-        tracing::warn!("member-id" = %member, reason, "found data inconsistency between members");
-        proposals
-            .set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
-            .await;
+    async fn check_all_data(&self) -> Result<(), NodeError> {
+        let began = Instant::now();
+        let before = self.storage.hash_kv(&Meter::default(), 0).await?;
+        let took = began.elapsed();
+        let responses = self.ask_voters(&before, took).await;
+        self.proposals.read_index().await?;
+        let revision = self.observer.view().mvcc.revision();
+        let after = self.storage.hash_kv(&Meter::default(), 0).await?;
+        let own = self.observer.id();
+        if let Some((member, reason)) = suspect(own, (before, after), revision, &responses) {
+            tracing::warn!("member-id" = %member, reason, "found data inconsistency between members");
+            self.proposals
+                .set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
+                .await;
+        }
+        let checked = responses
+            .iter()
+            .filter(|(_, response)| response.is_some())
+            .count();
+        tracing::info!(
+            "number-of-peers-checked" = checked,
+            "finished peer corruption check"
+        );
+        self.check_learners(&after, took).await;
+        Ok(())
     }
-    let checked = responses
-        .iter()
-        .filter(|(_, response)| response.is_some())
-        .count();
-    tracing::info!(
-        "number-of-peers-checked" = checked,
-        "finished peer corruption check"
-    );
-    check_learners(shared, &after, took).await;
-    Ok(())
+
+    /// Compares the members' compaction hashes periodically while this member leads. Never ends.
+    pub(crate) async fn check_compactions(self, interval: Duration) {
+        let mut checked = 0;
+        loop {
+            tokio::time::sleep(interval).await;
+            if !self.observer.is_leader() {
+                continue;
+            }
+            let mut hashes = self
+                .observer
+                .published
+                .compaction_hashes()
+                .iter()
+                .collect::<Vec<_>>();
+            hashes.retain(|hash| hash.revision > checked);
+            let Some(latest) = hashes.last().copied() else {
+                continue;
+            };
+            let mut count = 0;
+            // The latest one that all members know is sufficient.
+            for hash in hashes.into_iter().rev() {
+                count += 1;
+                let responses = self.ask_voters(&hash, Duration::ZERO).await;
+                if responses.is_empty() {
+                    break;
+                }
+                match judge(self.observer.id(), &hash, &responses) {
+                    Verdict::Incomplete => continue,
+                    Verdict::Equal => {
+                        checked = hash.revision;
+                        tracing::info!(
+                            "number-of-peers-checked" = responses.len(),
+                            revision = hash.revision,
+                            compactRevision = hash.compact_revision,
+                            "successfully checked hash on whole cluster"
+                        );
+                    }
+                    Verdict::Corrupt(members) => {
+                        for member in members {
+                            tracing::error!(
+                                "leader-revision" = hash.revision,
+                                "leader-compact-revision" = hash.compact_revision,
+                                "leader-hash" = hash.hash,
+                                "member-id" = %member,
+                                "Detected compaction hash mismatch"
+                            );
+                            self.proposals
+                                .set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
+                                .await;
+                        }
+                    }
+                }
+                break;
+            }
+            tracing::info!(
+                "number-of-hashes-checked" = count,
+                "finished compaction hash check"
+            );
+            self.check_learners(&latest, Duration::ZERO).await;
+        }
+    }
+
+    async fn check_learners(&self, ours: &KvHash, took: Duration) {
+        if !self
+            .observer
+            .view()
+            .membership
+            .members()
+            .any(|it| it.is_learner)
+        {
+            return;
+        }
+        // No commit waits for a learner, so it may not have that revision yet.
+        tokio::time::sleep(LEARNER_DELAY).await;
+        let responses = self.ask_members(ours, took, |it| it.is_learner).await;
+        for (learner, hash) in comparable(ours, &responses) {
+            let differs = hash != ours.hash;
+            metrics::global()
+                .learner_hash_mismatch
+                .with(&[&learner.to_string()])
+                .set(differs.into());
+            if differs {
+                tracing::error!(
+                    "member-id" = %learner,
+                    revision = ours.revision,
+                    fix = "unless the voters differ too, run etcd cluster repair --replace on the learner",
+                    "the data of a learner differs from the leader's"
+                );
+            }
+        }
+    }
+
+    async fn ask_voters(&self, ours: &KvHash, took: Duration) -> PeerHashes {
+        self.ask_members(ours, took, |it| !it.is_learner).await
+    }
+
+    async fn ask_members(
+        &self,
+        ours: &KvHash,
+        took: Duration,
+        is_asked: fn(&Member) -> bool,
+    ) -> PeerHashes {
+        let limit = self.observer.request_timeout + HASH_TIME_FACTOR * took;
+        let revision = ours.revision;
+        let membership = self.observer.view().membership.clone();
+        let own = self.observer.id().0;
+        let others = membership
+            .members()
+            .filter(|member| member.id != own && is_asked(member));
+        join_all(others.map(async |member| {
+            let response = self.ask(member, revision, limit).await;
+            let response = response.inspect_err(|error| {
+                tracing::warn!(
+                    "local-member-id" = %self.observer.id(),
+                    "requested-revision" = revision,
+                    "remote-peer-id" = %MemberId(member.id),
+                    error,
+                    "failed hash kv request"
+                );
+            });
+            (MemberId(member.id), response.ok())
+        }))
+        .await
+    }
+
+    async fn ask(
+        &self,
+        member: &Member,
+        revision: i64,
+        limit: Duration,
+    ) -> Result<PeerHash, String> {
+        let question = serde_json::json!({ "revision": revision }).to_string();
+        let query = member.is_learner.then(|| format!("?{LEARNER_HASH_QUERY}"));
+        let request = Request::get(format!("/members/hashkv{}", query.unwrap_or_default()))
+            .header("content-type", "application/json")
+            .header(
+                "x-etcd-cluster-id",
+                self.observer.identity.cluster_id.to_string(),
+            )
+            .body(Bytes::from(question))
+            .map_err(|error| error.to_string())?;
+        let response = self.client.ask_slow(member, &request, limit).await;
+        let response = response.map_err(|error| error.to_string())?;
+        if response.status() != StatusCode::OK {
+            return Err(String::from_utf8_lossy(response.body()).trim().to_owned());
+        }
+        let response: HashResponse =
+            serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
+        Ok(PeerHash {
+            hash: KvHash {
+                hash: response.hash,
+                legacy_hash: None,
+                compact_revision: response.compact_revision,
+                revision,
+            },
+            revision: response.header.revision,
+        })
+    }
 }
 
 /// The first member whose response contradicts the leader's data, and the reason. The leader
@@ -196,72 +364,6 @@ fn suspect(
         };
         Some((*member, reason))
     })
-}
-
-/// Compares the members' compaction hashes periodically while this member leads. Never ends.
-pub(crate) async fn check_compactions(
-    storage: Arc<Storage>,
-    proposals: Proposals,
-    interval: Duration,
-) {
-    let shared = &storage.shared;
-    let mut checked = 0;
-    loop {
-        tokio::time::sleep(interval).await;
-        if !shared.is_leader() {
-            continue;
-        }
-        let mut hashes = shared
-            .published
-            .compaction_hashes()
-            .iter()
-            .collect::<Vec<_>>();
-        hashes.retain(|hash| hash.revision > checked);
-        let Some(latest) = hashes.last().copied() else {
-            continue;
-        };
-        let mut count = 0;
-        // The latest one that all members know is sufficient.
-        for hash in hashes.into_iter().rev() {
-            count += 1;
-            let responses = ask_voters(shared, &hash, Duration::ZERO).await;
-            if responses.is_empty() {
-                break;
-            }
-            match judge(shared.identity.member_id, &hash, &responses) {
-                Verdict::Incomplete => continue,
-                Verdict::Equal => {
-                    checked = hash.revision;
-                    tracing::info!(
-                        "number-of-peers-checked" = responses.len(),
-                        revision = hash.revision,
-                        compactRevision = hash.compact_revision,
-                        "successfully checked hash on whole cluster"
-                    );
-                }
-                Verdict::Corrupt(members) => {
-                    for member in members {
-                        tracing::error!(
-                            "leader-revision" = hash.revision,
-                            "leader-compact-revision" = hash.compact_revision,
-                            "leader-hash" = hash.hash,
-                            "member-id" = %member,
-                            "Detected compaction hash mismatch"
-                        );
-                        proposals
-                            .set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
-                            .await;
-                    }
-                }
-            }
-            break;
-        }
-        tracing::info!(
-            "number-of-hashes-checked" = count,
-            "finished compaction hash check"
-        );
-        check_learners(shared, &latest, Duration::ZERO).await;
-    }
 }
 
 /// The result of comparing the hashes of a compaction.
@@ -307,63 +409,6 @@ fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
     })
 }
 
-async fn check_learners(shared: &Shared, ours: &KvHash, took: Duration) {
-    if !shared.view().membership.members().any(|it| it.is_learner) {
-        return;
-    }
-    // No commit waits for a learner, so it may not have that revision yet.
-    tokio::time::sleep(LEARNER_DELAY).await;
-    let responses = ask_members(shared, ours, took, |it| it.is_learner).await;
-    for (learner, hash) in comparable(ours, &responses) {
-        let differs = hash != ours.hash;
-        metrics::global()
-            .learner_hash_mismatch
-            .with(&[&learner.to_string()])
-            .set(differs.into());
-        if differs {
-            tracing::error!(
-                "member-id" = %learner,
-                revision = ours.revision,
-                fix = "unless the voters differ too, run etcd cluster repair --replace on the learner",
-                "the data of a learner differs from the leader's"
-            );
-        }
-    }
-}
-
-async fn ask_voters(shared: &Shared, ours: &KvHash, took: Duration) -> PeerHashes {
-    ask_members(shared, ours, took, |it| !it.is_learner).await
-}
-
-async fn ask_members(
-    shared: &Shared,
-    ours: &KvHash,
-    took: Duration,
-    is_asked: fn(&Member) -> bool,
-) -> PeerHashes {
-    let limit = shared.settings.request_timeout() + HASH_TIME_FACTOR * took;
-    let revision = ours.revision;
-    let membership = shared.view().membership.clone();
-    let own = shared.identity.member_id.0;
-    let others = membership
-        .members()
-        .filter(|member| member.id != own && is_asked(member));
-    join_all(others.map(async |member| {
-        let response = ask(shared, member, revision, limit).await;
-        let response = response.inspect_err(|error| {
-            tracing::warn!(
-                "local-member-id" = %shared.identity.member_id,
-                "requested-revision" = revision,
-                "remote-peer-id" = %MemberId(member.id),
-                error,
-                "failed hash kv request"
-            );
-        });
-        (MemberId(member.id), response.ok())
-    }))
-    .await
-}
-
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct HashHeader {
@@ -377,37 +422,6 @@ struct HashResponse {
     header: HashHeader,
     hash: u32,
     compact_revision: i64,
-}
-
-async fn ask(
-    shared: &Shared,
-    member: &Member,
-    revision: i64,
-    limit: Duration,
-) -> Result<PeerHash, String> {
-    let question = serde_json::json!({ "revision": revision }).to_string();
-    let query = member.is_learner.then(|| format!("?{LEARNER_HASH_QUERY}"));
-    let request = Request::get(format!("/members/hashkv{}", query.unwrap_or_default()))
-        .header("content-type", "application/json")
-        .header("x-etcd-cluster-id", shared.identity.cluster_id.to_string())
-        .body(Bytes::from(question))
-        .map_err(|error| error.to_string())?;
-    let response = shared.ask_slow(member, &request, limit).await;
-    let response = response.map_err(|error| error.to_string())?;
-    if response.status() != StatusCode::OK {
-        return Err(String::from_utf8_lossy(response.body()).trim().to_owned());
-    }
-    let response: HashResponse =
-        serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
-    Ok(PeerHash {
-        hash: KvHash {
-            hash: response.hash,
-            legacy_hash: None,
-            compact_revision: response.compact_revision,
-            revision,
-        },
-        revision: response.header.revision,
-    })
 }
 
 #[cfg(test)]

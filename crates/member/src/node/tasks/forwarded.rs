@@ -5,15 +5,16 @@
 //! the same member and keys are held until it is applied (ADR 42).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::node::messages::{RaftInput, Waiter};
-use crate::node::shared::Shared;
 use crate::node::threads::apply::status::ApplyStatus;
-use crate::node::writes::admission::SLOW_WORK_MIN;
+use crate::node::writes::admission::{Admission, SLOW_WORK_MIN};
+use crate::node::writes::proposals::Proposals;
 use crate::node::writes::request_id::is_from;
 use etcd_accounting::{Meter, OrderedWrite, Tenant, WriteOrders};
 use etcd_base::pb::raftpb::{Entry, Message, MessageType};
@@ -119,19 +120,30 @@ impl Diversion {
 }
 
 /// Proposes diverted writes in turn with this member's own. Runs until the member stops.
-pub(crate) async fn run(shared: Arc<Shared>, mut writes: mpsc::UnboundedReceiver<Write>) {
+pub(crate) async fn run(
+    proposals: Arc<Proposals>,
+    admission: Arc<Admission>,
+    request_timeout: Duration,
+    mut writes: mpsc::UnboundedReceiver<Write>,
+) {
     let writes = futures_util::stream::poll_fn(|cx| writes.poll_recv(cx));
     writes
-        .for_each_concurrent(None, |write| propose(&shared, write))
+        .for_each_concurrent(None, |write| {
+            propose(&proposals, &admission, request_timeout, write)
+        })
         .await;
 }
 
 /// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that
 /// member repeats it in the next term, or its caller times out.
-async fn propose(shared: &Shared, write: Write) {
-    let admission = &shared.admission;
+async fn propose(
+    proposals: &Proposals,
+    admission: &Arc<Admission>,
+    request_timeout: Duration,
+    write: Write,
+) {
     let mut message = write.message;
-    let deadline = Instant::now() + shared.settings.request_timeout();
+    let deadline = Instant::now() + request_timeout;
     if timeout_at(deadline, write.ordered.unblocked())
         .await
         .is_err()
@@ -139,7 +151,7 @@ async fn propose(shared: &Shared, write: Write) {
         return;
     }
     let Some((id, work)) = write.slow else {
-        let _ = shared.raft.try_send(RaftInput::Message(Box::new(message)));
+        let _ = proposals.send(RaftInput::Message(Box::new(message)));
         return;
     };
     let (meter, left) = (
@@ -157,7 +169,7 @@ async fn propose(shared: &Shared, write: Write) {
         permit: Some(permit),
         is_forwarded: true,
     });
-    let _ = shared.raft.try_send(RaftInput::Propose(Proposal {
+    let _ = proposals.send(RaftInput::Propose(Proposal {
         id,
         data: entry.data,
         waiter,

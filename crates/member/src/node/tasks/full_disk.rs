@@ -14,14 +14,15 @@ use std::time::Duration;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::node::disk_space::Volume;
+use crate::node::disk_space::{DiskSpace, Volume};
 use crate::node::error::Failure;
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::peer_client::PeerClient;
+use crate::node::repair::state::RepairTracker;
+use crate::node::settings::Settings;
+use crate::node::space_alarm::SpaceAlarm;
 use crate::node::storage::Storage;
-use crate::node::writes::proposals::Proposals;
 use etcd_base::disk::ReserveDisk;
-use etcd_base::pb::etcdserverpb::AlarmType;
-use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_core::reaction::disk_space::{
     Demand, Growth, Measurement, SpacePolicy, SpaceState, SpaceVerdict,
 };
@@ -35,50 +36,87 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const FAST_SEGMENTS: u64 = 32;
 const FAST_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Ends when it has stopped the member.
-pub(crate) async fn run(
-    storage: Arc<Storage>,
-    proposals: Proposals,
-    disk: ReserveDisk,
-    failures: mpsc::UnboundedSender<Failure>,
-) {
-    let settings = &storage.shared.settings;
-    let mut keeper = SpaceKeeper::new(storage.clone(), disk);
-    loop {
-        let check = move || (keeper.check(Volume::measure), keeper);
-        let Ok((checked, returned)) = tokio::task::spawn_blocking(check).await else {
-            return;
-        };
-        keeper = returned;
-        let action = decide(&storage.shared, checked.growth).await;
-        let blocks_writes = action == FullDiskAction::BlockWrites;
-        storage.shared.disk_space.set_blocks_writes(blocks_writes);
-        if blocks_writes {
-            raise_alarm(&proposals).await;
-        } else if action == FullDiskAction::Stop {
-            // A leader that runs etcd would never disarm it.
-            let own = storage.shared.identity.member_id;
-            if storage.shared.has_raised_no_space() {
-                proposals
-                    .set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, own)
-                    .await;
+pub(crate) struct FullDiskMonitor {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) client: Arc<PeerClient>,
+    pub(crate) space_alarm: Arc<SpaceAlarm>,
+    pub(crate) tracker: Arc<RepairTracker>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) member_dir: PathBuf,
+}
+
+impl FullDiskMonitor {
+    /// Ends when it has stopped the member.
+    pub(crate) async fn run(
+        self,
+        mut keeper: SpaceKeeper,
+        failures: mpsc::UnboundedSender<Failure>,
+    ) {
+        loop {
+            let check = move || (keeper.check(Volume::measure), keeper);
+            let Ok((checked, returned)) = tokio::task::spawn_blocking(check).await else {
+                return;
+            };
+            keeper = returned;
+            let action = self.decide(checked.growth).await;
+            let blocks_writes = action == FullDiskAction::BlockWrites;
+            self.disk_space.set_blocks_writes(blocks_writes);
+            if blocks_writes {
+                self.raise_alarm().await;
+            } else if action == FullDiskAction::Stop {
+                return drop(failures.send(self.prepare_stop().await));
             }
-            let repairs = storage.shared.repairs.clone();
-            let has_alarm = storage.shared.has_raised_no_space();
-            repairs.update(|state| state.has_disk_alarm = has_alarm);
-            let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
-            let text = format!(
-                "no space left on the file system of {}: this member stops until there is, or until the others need it",
-                settings.member_dir.display()
-            );
-            return drop(failures.send(Failure::orderly(text)));
+            let pause = if checked.is_near {
+                FAST_INTERVAL
+            } else {
+                INTERVAL
+            };
+            tokio::time::sleep(pause).await;
         }
-        tokio::time::sleep(if checked.is_near {
-            FAST_INTERVAL
-        } else {
-            INTERVAL
-        })
-        .await;
+    }
+
+    async fn decide(&self, growth: Growth) -> FullDiskAction {
+        if growth == Growth::Fits {
+            return FullDiskAction::Continue;
+        }
+        let client = self.client.repair_client();
+        let membership = self.observer.view().membership.clone();
+        let own = VoterReport {
+            id: self.observer.id(),
+            is_full: true,
+            is_leader: self.observer.is_leader(),
+            connected: self.observer.connected_voters(),
+            wins_witness: false,
+        };
+        let necessity = client.necessity(&membership, Some(own)).await;
+        full_disk::action(growth, necessity, self.disk_space.blocks_writes())
+    }
+
+    async fn raise_alarm(&self) {
+        let observer = &self.observer;
+        if observer.is_voter() && !self.space_alarm.is_raised() && observer.status().leader != 0 {
+            tracing::warn!(
+                message_id = message_id::DISK_FULL,
+                "no quorum of members has free disk space; raising alarm"
+            );
+            self.space_alarm.raise().await;
+            self.tracker.update(|state| state.has_disk_alarm = true);
+        }
+    }
+
+    async fn prepare_stop(&self) -> Failure {
+        // A leader that runs etcd would never disarm this member's alarm.
+        if self.space_alarm.is_raised() {
+            self.space_alarm.disarm(self.observer.id()).await;
+        }
+        let has_alarm = self.space_alarm.is_raised();
+        self.tracker
+            .update(|state| state.has_disk_alarm = has_alarm);
+        self.tracker.save_in_background().await;
+        Failure::orderly(format!(
+            "no space left on the file system of {}: this member stops until there is, or until the others need it",
+            self.member_dir.display()
+        ))
     }
 }
 
@@ -92,7 +130,11 @@ pub struct SpaceActions {
 
 /// The part of the task that waits for nobody, which the simulation runs too.
 pub(crate) struct SpaceKeeper {
+    observer: Arc<Observer>,
     storage: Arc<Storage>,
+    tracker: Arc<RepairTracker>,
+    disk_space: Arc<DiskSpace>,
+    wal_segment_bytes: u64,
     disk: ReserveDisk,
     volumes: Vec<(Volume, SpacePolicy)>,
     /// Until a checkpoint has passed this entry, the reserve may be meant for entries that are
@@ -110,16 +152,26 @@ pub(crate) struct SpaceKeeper {
 }
 
 impl SpaceKeeper {
-    pub(crate) fn new(storage: Arc<Storage>, disk: ReserveDisk) -> Self {
-        let shared = &storage.shared;
-        let state = shared.repairs.state();
+    pub(crate) fn new(
+        observer: Arc<Observer>,
+        storage: Arc<Storage>,
+        tracker: Arc<RepairTracker>,
+        disk_space: Arc<DiskSpace>,
+        disk: ReserveDisk,
+        settings: &Settings,
+    ) -> Self {
+        let state = tracker.state();
         let policy =
             || SpacePolicy::new(state.has_disk_alarm).with_former_reserve(state.had_reserve);
-        let volumes = Volume::of_member(&shared.settings).into_iter();
+        let volumes = Volume::of_member(settings).into_iter();
         Self {
             volumes: volumes.map(|it| (it, policy())).collect(),
-            replayed_index: shared.status().commit_index,
+            replayed_index: observer.status().commit_index,
+            observer,
             storage,
+            tracker,
+            disk_space,
+            wal_segment_bytes: settings.wal_segment_bytes,
             disk,
             has_small_segments: false,
             shortening: None,
@@ -137,27 +189,19 @@ impl SpaceKeeper {
         // First, so that a request is never based on a measurement from before the last one.
         let is_wal_busy = self.poll_wal();
         let Some((verdict, free_bytes)) = self.judge(measure) else {
-            self.storage
-                .shared
-                .disk_space
-                .set_state(SpaceState::default());
+            self.disk_space.set_state(SpaceState::default());
             return SpaceActions::default();
         };
-        let Shared {
-            disk_space: space,
-            repairs,
-            ..
-        } = &*self.storage.shared;
-        if !repairs.state().had_reserve && self.volumes.iter().all(|it| it.1.had_reserve()) {
-            repairs.update(|state| state.had_reserve = true);
-            repairs.save();
+        if !self.tracker.state().had_reserve && self.volumes.iter().all(|it| it.1.had_reserve()) {
+            self.tracker.update(|state| state.had_reserve = true);
+            self.tracker.save();
         }
-        report(space.state(), verdict.state, free_bytes);
-        space.set_state(verdict.state);
+        report(self.disk_space.state(), verdict.state, free_bytes);
+        self.disk_space.set_state(verdict.state);
         if !is_wal_busy {
             self.adjust_wal(verdict);
         }
-        let applied_index = Some(self.storage.shared.status().applied_index);
+        let applied_index = Some(self.observer.status().applied_index);
         if self.disk.take_has_lent() {
             self.lent_at_index = applied_index;
         }
@@ -170,7 +214,7 @@ impl SpaceKeeper {
             } else {
                 verdict.growth(self.is_wal_minimal)
             },
-            is_near: free_bytes < FAST_SEGMENTS * self.storage.shared.settings.wal_segment_bytes,
+            is_near: free_bytes < FAST_SEGMENTS * self.wal_segment_bytes,
         }
     }
 
@@ -179,26 +223,25 @@ impl SpaceKeeper {
         &mut self,
         measure: impl Fn(&Volume) -> Option<Measurement>,
     ) -> Option<(SpaceVerdict, u64)> {
-        let shared = &self.storage.shared;
-        let view = shared.view();
+        let view = self.observer.view();
         // In this order, a deletion is counted at least once.
         let demand = Demand {
             content_bytes: view.size_bytes.unsigned_abs(),
             tombstone_bytes: view.tombstone_bytes,
-            checkpoint_index: shared.status().checkpoint_index,
-            unwritten_bytes: shared.disk_space.unwritten_bytes(),
-            has_alarm: shared.has_no_space_alarm(),
+            checkpoint_index: self.observer.status().checkpoint_index,
+            unwritten_bytes: self.disk_space.unwritten_bytes(),
+            has_alarm: self.observer.has_no_space_alarm(),
         };
         drop(view);
         let has_replayed = demand.checkpoint_index > self.replayed_index;
         let judged = self.volumes.iter_mut().filter_map(|(volume, policy)| {
             let mut now = measure(volume)?;
-            let unit = now.unit(shared.settings.wal_segment_bytes);
+            let unit = now.unit(self.wal_segment_bytes);
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
             if now.wal_bytes.is_some() {
                 let (directory, size) = (volume.directory.clone(), demand.reserve_bytes(unit));
-                *shared.disk_space.wal_reserve.lock() = Some((self.disk.clone(), directory, size));
-                *shared.disk_space.wal_volume.lock() =
+                *self.disk_space.wal_reserve.lock() = Some((self.disk.clone(), directory, size));
+                *self.disk_space.wal_volume.lock() =
                     (Some(now.free_bytes), now.database_bytes.is_none());
             }
             if now.database_bytes.is_some() {
@@ -229,8 +272,7 @@ impl SpaceKeeper {
         match self.shortening.as_mut().map(oneshot::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return true,
             Some(Ok((freed_bytes, awaited))) => {
-                let is_due =
-                    awaited.is_some_and(|it| it <= self.storage.shared.status().applied_index);
+                let is_due = awaited.is_some_and(|it| it <= self.observer.status().applied_index);
                 if is_due {
                     // If the queue is full, the next request leads here again.
                     let _ = self.storage.request_snapshot_record();
@@ -247,9 +289,9 @@ impl SpaceKeeper {
     /// them.
     fn adjust_wal(&mut self, verdict: SpaceVerdict) {
         let (is_tight, excess_bytes) = (verdict.state.is_tight, verdict.wal_excess_bytes);
-        let reclaim = self.storage.shared.disk_space.reclaimer();
+        let reclaim = self.disk_space.reclaimer();
         if is_tight != self.has_small_segments {
-            let bytes = self.storage.shared.settings.wal_segment_bytes;
+            let bytes = self.wal_segment_bytes;
             let sent = self.storage.send_to_wal(move |wal| {
                 wal.set_segment_bytes(if is_tight { bytes / 16 } else { bytes });
                 if is_tight {
@@ -286,34 +328,5 @@ fn report(before: SpaceState, state: SpaceState, free_bytes: u64) {
         tracing::warn!(message_id = message_id::DISK_FULL, %free, fix, "the disk is filling up");
     } else if before.is_full && !state.is_full {
         tracing::info!(%free, "the disk is no longer full");
-    }
-}
-
-async fn decide(shared: &Shared, growth: Growth) -> FullDiskAction {
-    if growth == Growth::Fits {
-        return FullDiskAction::Continue;
-    }
-    let (client, membership) = (shared.repair_client(), shared.view().membership.clone());
-    let own = VoterReport {
-        id: shared.identity.member_id,
-        is_full: true,
-        is_leader: shared.is_leader(),
-        connected: shared.connected_voters(),
-        wins_witness: false,
-    };
-    let necessity = client.necessity(&membership, Some(own)).await;
-    full_disk::action(growth, necessity, shared.disk_space.blocks_writes())
-}
-
-async fn raise_alarm(proposals: &Proposals) {
-    let shared = &proposals.shared;
-    if shared.is_voter() && !shared.has_raised_no_space() && shared.status().leader != 0 {
-        tracing::warn!(
-            message_id = message_id::DISK_FULL,
-            "no quorum of members has free disk space; raising alarm"
-        );
-        proposals.activate_no_space().await;
-        let repairs = &shared.repairs;
-        repairs.update(|state| state.has_disk_alarm = true);
     }
 }

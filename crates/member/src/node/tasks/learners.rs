@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::node::reports::BACKUPS_REPORT_URI;
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::peer_client::{BACKUPS_REPORT_URI, PeerClient};
 use etcd_base::types::MemberId;
 use etcd_core::learner_lag::LearnerLag;
 use etcd_core::membership::Member;
@@ -19,22 +19,25 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Never ends.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(observer: Arc<Observer>, client: Arc<PeerClient>) {
     let (metrics, began) = (metrics::global(), Instant::now());
     let mut lags = BTreeMap::<String, LearnerLag>::new();
     loop {
         sleep(INTERVAL).await;
-        let (membership, revision) = (
-            shared.view().membership.clone(),
-            shared.view().mvcc.revision(),
-        );
+        let membership = observer.view().membership.clone();
+        let revision = observer.view().mvcc.revision();
         let learners = Vec::from_iter(
             membership
                 .members()
-                .filter(|it| it.is_learner && !it.awaits_promotion && shared.is_voter()),
+                .filter(|it| it.is_learner && !it.awaits_promotion && observer.is_voter()),
         );
         let seconds = began.elapsed().as_secs();
-        let responses = join_all(learners.iter().map(|it| revision_of(&shared, it))).await;
+        let responses = join_all(
+            learners
+                .iter()
+                .map(|it| revision_of(&observer, &client, it)),
+        )
+        .await;
         let mut before = std::mem::take(&mut lags);
         for (learner, response) in learners.into_iter().zip(responses) {
             let (id, label) = (MemberId(learner.id), MemberId(learner.id).to_string());
@@ -42,7 +45,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             metrics
                 .learner_connected
                 .with(&[&label])
-                .set(shared.is_connected(id).into());
+                .set(observer.is_connected(id).into());
             if let Some((revisions, seconds)) = lag.observe(revision, seconds, response) {
                 metrics.learner_lag_revisions.with(&[&label]).set(revisions);
                 metrics
@@ -63,9 +66,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-async fn revision_of(shared: &Shared, learner: &Member) -> Option<i64> {
+async fn revision_of(observer: &Observer, client: &PeerClient, learner: &Member) -> Option<i64> {
     // Only a connected member is known to have this cluster's history.
-    shared.peers.connected_since(MemberId(learner.id))?;
-    let report = timeout(TIMEOUT, shared.ask_for_report(learner, BACKUPS_REPORT_URI)).await;
+    observer.connected_since(MemberId(learner.id))?;
+    let report = timeout(TIMEOUT, client.ask_for_report(learner, BACKUPS_REPORT_URI)).await;
     Some(report.ok()?.ok()?.status?.header?.revision)
 }

@@ -13,11 +13,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use crate::node::clock::Timed;
 use crate::node::error::NodeError;
-use crate::node::leases::Leases;
+use crate::node::lease_state::LeaseState;
+use crate::node::observer::Observer;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::etcdserverpb::LeaseRevokeRequest;
 use etcd_base::types::LeaseId;
-use etcd_core::lease::checkpoint_request;
+use etcd_core::lease::{Expiry, checkpoint_request};
 use etcd_core::machine::{Command, Response};
 use etcd_platform::metrics;
 
@@ -29,30 +32,33 @@ const REVOKE_RETRY_MILLISECONDS: u64 = 3000;
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 
 /// Runs until the member stops.
-pub(crate) async fn run(leases: Arc<Leases>) {
-    let shared = &leases.shared;
+pub(crate) async fn run(
+    observer: Arc<Observer>,
+    proposals: Arc<Proposals>,
+    lease_state: Arc<LeaseState>,
+    checkpoint_interval: Option<Duration>,
+) {
     let mut timer = tokio::time::interval(INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let checkpoint_interval = shared.settings.lease_checkpoint_interval;
     let mut next_checkpoint = tokio::time::Instant::now();
     loop {
         timer.tick().await;
         // Read first, so that the expired leases found below are proposed in this term or not at
         // all.
-        let term = shared.status().term;
+        let term = observer.status().term;
         // Until a new term's first entry is applied, the deadlines may be those of an earlier one.
-        if shared.raft_status.led_term() > term {
+        if observer.raft_status.led_term() > term {
             continue;
         }
-        let revoked = shared.leases.with(|deadlines, now| {
+        let revoked = lease_state.deadlines.with(|deadlines, now| {
             // Checked with the lock held, because the apply thread starts the clock at the
             // beginning of a term.
-            let expired = deadlines.tick(now, shared.is_leader(), REVOKE_RETRY_MILLISECONDS);
+            let expired = deadlines.tick(now, observer.is_leader(), REVOKE_RETRY_MILLISECONDS);
             metrics::global().lease_expired.add(expired.len() as u64);
             // Also proposed with the lock held, so that no later lease has taken one of the IDs.
             deadlines
                 .is_leading()
-                .then(|| revoke(&leases, term, &expired))
+                .then(|| revoke(&observer, &proposals, term, &expired))
         });
         let Some(revoked) = revoked else {
             continue;
@@ -61,7 +67,7 @@ pub(crate) async fn run(leases: Arc<Leases>) {
         if let Some(interval) = checkpoint_interval {
             if tokio::time::Instant::now() >= next_checkpoint {
                 next_checkpoint = tokio::time::Instant::now() + interval;
-                checkpoint(&leases, term, interval).await;
+                checkpoint(&proposals, &lease_state.deadlines, term, interval).await;
             }
         }
     }
@@ -75,12 +81,13 @@ pub(crate) async fn run(leases: Arc<Leases>) {
 /// Only the leader of `term` may propose this: under the next leader, the lease may have been
 /// renewed.
 pub(crate) fn revoke<'a>(
-    leases: &'a Leases,
+    observer: &'a Observer,
+    proposals: &'a Proposals,
     term: u64,
     expired: &[LeaseId],
 ) -> impl Future<Output = ()> + use<'a> {
-    let propose = move |command| leases.proposals.propose(Some(term), command);
-    let leads = move || leases.shared.is_leader() && leases.shared.status().term == term;
+    let propose = move |command| proposals.propose(Some(term), command);
+    let leads = move || observer.is_leader() && observer.status().term == term;
     revoke_with(propose, leads, expired)
 }
 
@@ -114,13 +121,22 @@ where
     }
 }
 
-async fn checkpoint(leases: &Leases, term: u64, interval: Duration) {
-    let deadlines = &leases.shared.leases;
+async fn checkpoint(
+    proposals: &Proposals,
+    deadlines: &Timed<Expiry>,
+    term: u64,
+    interval: Duration,
+) {
     let proposed: Vec<_> = deadlines.with(|deadlines, now| {
         let remaining = deadlines.begin_checkpoint(now, interval.as_secs() as i64);
         // Proposed with the lock held, so that the entry with which a renewal clears a checkpoint
         // comes later.
-        let propose = |some: &[_]| (some.to_vec(), leases.propose_checkpoint(term, some));
+        let propose = |some: &[_]| {
+            (
+                some.to_vec(),
+                proposals.propose_lease_checkpoint(term, some),
+            )
+        };
         remaining
             .chunks(CHECKPOINTS_PER_ENTRY_MAX)
             .map(propose)

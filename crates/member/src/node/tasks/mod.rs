@@ -4,6 +4,7 @@ pub(crate) mod background;
 pub(crate) mod backup_reports;
 pub(crate) mod compaction;
 pub(crate) mod corruption;
+pub(crate) mod effects;
 pub(crate) mod forwarded;
 pub(crate) mod full_disk;
 pub(crate) mod inbox;

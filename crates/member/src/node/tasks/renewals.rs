@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::node::messages::Renewal;
-use crate::node::peer_client::{protobuf_request, while_leading};
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::peer_client::{PeerClient, protobuf_request, while_leading};
 use etcd_base::pb::Renewals;
 use etcd_base::types::MemberId;
 
@@ -33,32 +33,40 @@ const LEASES_PER_BATCH_MAX: usize = 1000;
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// Runs until the member stops.
-pub(crate) async fn run(shared: Arc<Shared>, renewals: mpsc::Receiver<Renewal>) {
+pub(crate) async fn run(
+    observer: Arc<Observer>,
+    client: Arc<PeerClient>,
+    renewals: mpsc::Receiver<Renewal>,
+) {
     let unsupported = Mutex::new(None);
-    merge(renewals, |leases| ask_leader(&shared, &unsupported, leases)).await;
+    merge(renewals, |leases| {
+        ask_leader(&observer, &client, &unsupported, leases)
+    })
+    .await;
 }
 
 /// `unsupported` has the last leader and term that lacked the path, as upstream etcd does.
 async fn ask_leader(
-    shared: &Shared,
+    observer: &Observer,
+    client: &PeerClient,
     unsupported: &Mutex<Option<(u64, u64)>>,
     leases: Vec<i64>,
 ) -> Option<Vec<i64>> {
-    let status = shared.status();
+    let status = observer.status();
     let leadership = Some((status.leader, status.term));
     if *unsupported.lock() == leadership {
         return None;
     }
-    let membership = shared.view().membership.clone();
+    let membership = observer.view().membership.clone();
     let leader = membership.member(MemberId(status.leader))?;
     let ttls = Vec::new();
     let request = protobuf_request(LIVE_LEASES_PATH, &Renewals { leases, ttls });
     let asking = while_leading(
         leader.id,
-        shared.raft_status.leader_changes(),
-        shared.ask(leader, &request),
+        observer.raft_status.leader_changes(),
+        client.ask(leader, &request),
     );
-    let response = tokio::time::timeout(shared.settings.election_timeout, asking).await;
+    let response = tokio::time::timeout(observer.election_timeout, asking).await;
     let response = response.ok()??.ok()?;
     match response.status() {
         StatusCode::OK => Some(Renewals::decode(response.into_body()).ok()?.ttls),

@@ -16,17 +16,20 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::node::messages::RaftInput;
+use crate::node::observer::Observer;
+use crate::node::queue::Sender;
 use crate::node::reads::frozen_view::FrozenView;
-use crate::node::reads::read_pool::{LongRead, ReadKind};
+use crate::node::reads::read_pool::{LongRead, ReadKind, ReadPool};
 use crate::node::storage::Storage;
-use etcd_accounting::{ClientAddress, Connection, Meter};
+use etcd_accounting::{ClientAddress, Clients, Connection, Meter};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::raftpb::{Snapshot, SnapshotMetadata};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::membership::Membership;
+use etcd_peer::Peers;
 use etcd_platform::logging::{HumanBytes, RateLimit};
 use etcd_storage::bbolt::RowSource as _;
-use etcd_storage::store::{self, Bucket, Frozen, StreamWriter};
+use etcd_storage::store::{self, Bucket, Corruption, Frozen, StreamWriter};
 
 /// Counts reads for other members separately from those of clients. No client has this address.
 const MEMBERS: ClientAddress = Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0));
@@ -71,112 +74,145 @@ pub(crate) struct Prepared {
     read: LongRead,
 }
 
-/// Serves the members for which raft wants a snapshot.
-pub(crate) async fn run(storage: Arc<Storage>, mut wanted: mpsc::UnboundedReceiver<u64>) {
-    let (mut attempts, warnings) = (HashMap::new(), RateLimit::default());
-    while let Some(to) = wanted.recv().await {
-        let now = Instant::now();
-        let attempt = SnapshotAttempt::after(attempts.remove(&to), now);
-        attempts.insert(to, attempt);
-        let begin = attempt.begin;
-        if attempt.failures >= FAILURES_MIN && warnings.allow(to, now.into_std()).is_some() {
-            tracing::warn!(
-                to = %MemberId(to),
-                "next-attempt-in" = %GoDuration::from(begin.saturating_duration_since(now)),
-                "a member cannot accept the snapshots that it needs; see its log for the cause"
-            );
-        }
-        let storage = storage.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep_until(begin).await;
-            send(&storage, to).await;
-        });
-    }
+#[derive(Clone)]
+pub(crate) struct SnapshotSender {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) source: SnapshotSource,
+    pub(crate) peers: Peers,
+    pub(crate) raft: Sender<RaftInput>,
+    pub(crate) corruption: Arc<Corruption>,
 }
 
-async fn send(storage: &Arc<Storage>, to: u64) {
-    let peers = &storage.shared.peers;
-    let is_native = peers.accepts_native_snapshots(MemberId(to)).await;
-    let prepared = prepare(storage, is_native).await.inspect_err(|error| {
-        tracing::warn!(to = %MemberId(to), %error, "failed to create a snapshot for a member");
-    });
-    let prepared = prepared.ok();
-    let (message, response) = oneshot::channel();
-    let offer = RaftInput::OfferSnapshot {
-        to,
-        snapshot: prepared.as_ref().map(|prepared| prepared.snapshot.clone()),
-        message,
-    };
-    // Waits for room in the inbox: raft does not ask again before it has a response.
-    let raft = storage.shared.raft.clone();
-    let offered = tokio::task::spawn_blocking(move || raft.send(offer)).await;
-    // There is no message if the member does not need the snapshot any more.
-    if let (Ok(Ok(())), Ok(message), Some(prepared)) = (offered, response.await, prepared) {
-        tracing::info!(
-            from = %storage.shared.identity.member_id,
-            to = %MemberId(to),
-            bytes = prepared.file_bytes,
-            size = %HumanBytes(prepared.file_bytes),
-            "sending merged snapshot"
-        );
-        let (storage, bytes) = (storage.clone(), prepared.file_bytes);
-        let pieces = prepared.into_stream().inspect_err(move |_| {
-            // Another leader may have all values.
-            if storage.shared.corruption.count() > 0 {
-                let _ = storage
-                    .shared
-                    .raft
-                    .try_send(RaftInput::RequestLeadershipTransfer);
+impl SnapshotSender {
+    /// Serves the members for which raft wants a snapshot.
+    pub(crate) async fn run(self, mut wanted: mpsc::UnboundedReceiver<u64>) {
+        let (mut attempts, warnings) = (HashMap::new(), RateLimit::default());
+        while let Some(to) = wanted.recv().await {
+            let now = Instant::now();
+            let attempt = SnapshotAttempt::after(attempts.remove(&to), now);
+            attempts.insert(to, attempt);
+            let begin = attempt.begin;
+            if attempt.failures >= FAILURES_MIN && warnings.allow(to, now.into_std()).is_some() {
+                tracing::warn!(
+                    to = %MemberId(to),
+                    "next-attempt-in" = %GoDuration::from(begin.saturating_duration_since(now)),
+                    "a member cannot accept the snapshots that it needs; see its log for the cause"
+                );
             }
+            let sender = self.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep_until(begin).await;
+                sender.send(to).await;
+            });
+        }
+    }
+
+    async fn send(&self, to: u64) {
+        let peers = &self.peers;
+        let is_native = peers.accepts_native_snapshots(MemberId(to)).await;
+        let prepared = self.source.prepare(is_native).await.inspect_err(|error| {
+            tracing::warn!(to = %MemberId(to), %error, "failed to create a snapshot for a member");
         });
-        if is_native {
-            peers.send_native_snapshot(message, bytes, pieces)
-        } else {
-            peers.send_snapshot(message, bytes, pieces)
+        let prepared = prepared.ok();
+        let (message, response) = oneshot::channel();
+        let offer = RaftInput::OfferSnapshot {
+            to,
+            snapshot: prepared.as_ref().map(|prepared| prepared.snapshot.clone()),
+            message,
+        };
+        // Waits for room in the inbox: raft does not ask again before it has a response.
+        let raft = self.raft.clone();
+        let offered = tokio::task::spawn_blocking(move || raft.send(offer)).await;
+        // There is no message if the member does not need the snapshot any more.
+        if let (Ok(Ok(())), Ok(message), Some(prepared)) = (offered, response.await, prepared) {
+            tracing::info!(
+                from = %self.observer.id(),
+                to = %MemberId(to),
+                bytes = prepared.file_bytes,
+                size = %HumanBytes(prepared.file_bytes),
+                "sending merged snapshot"
+            );
+            let bytes = prepared.file_bytes;
+            let sender = self.clone();
+            let pieces = prepared.into_stream().inspect_err(move |_| {
+                // Another leader may have all values.
+                if sender.corruption.count() > 0 {
+                    let _ = sender.raft.try_send(RaftInput::RequestLeadershipTransfer);
+                }
+            });
+            if is_native {
+                peers.send_native_snapshot(message, bytes, pieces)
+            } else {
+                peers.send_snapshot(message, bytes, pieces)
+            }
         }
     }
 }
 
-pub(crate) async fn prepare(storage: &Arc<Storage>, is_native: bool) -> Result<Prepared, BoxError> {
-    let shared = &storage.shared;
-    let meter = Meter::new(
-        &shared.clients,
-        "SendSnapshot",
-        true,
-        Connection::new(MEMBERS),
-        Some("(peers)".into()),
-    );
-    let read = shared.read_pool.begin(&meter, ReadKind::Call).await?;
-    let view = storage.freeze(MEMBERS).await?;
-    let frozen = view.get().ok_or("the view was released")?;
-    let snapshot = read.step(move |_| describe(&frozen)).await??;
-    if is_native {
-        return Ok(Prepared {
+/// Makes snapshots of this member's state for other members.
+#[derive(Clone)]
+pub(crate) struct SnapshotSource {
+    observer: Arc<Observer>,
+    storage: Arc<Storage>,
+    read_pool: Arc<ReadPool>,
+    clients: Arc<Clients>,
+}
+
+impl SnapshotSource {
+    pub(crate) fn new(
+        observer: Arc<Observer>,
+        storage: Arc<Storage>,
+        read_pool: Arc<ReadPool>,
+        clients: Arc<Clients>,
+    ) -> Self {
+        Self {
+            observer,
+            storage,
+            read_pool,
+            clients,
+        }
+    }
+
+    pub(crate) async fn prepare(&self, is_native: bool) -> Result<Prepared, BoxError> {
+        let meter = Meter::new(
+            &self.clients,
+            "SendSnapshot",
+            true,
+            Connection::new(MEMBERS),
+            Some("(peers)".into()),
+        );
+        let read = self.read_pool.begin(&meter, ReadKind::Call).await?;
+        let view = self.storage.freeze(MEMBERS).await?;
+        let frozen = view.get().ok_or("the view was released")?;
+        let snapshot = read.step(move |_| describe(&frozen)).await??;
+        if is_native {
+            return Ok(Prepared {
+                snapshot,
+                writer: Writer::Native(StreamWriter::default()),
+                file_bytes: self.observer.view().size_bytes.unsigned_abs(),
+                view,
+                read,
+            });
+        }
+        // The layout is computed first: the receiver waits at most 5 s for the next byte.
+        let mut file = store::Snapshot::default();
+        let file_bytes = loop {
+            let frozen = view.get().ok_or("the view was released")?;
+            let step = read.step(move |_| (file.plan(&frozen), file));
+            let (planned, rest) = step.await?;
+            file = rest;
+            if let Some(bytes) = planned? {
+                break bytes;
+            }
+        };
+        Ok(Prepared {
             snapshot,
-            writer: Writer::Native(StreamWriter::default()),
-            file_bytes: shared.view().size_bytes.unsigned_abs(),
+            writer: Writer::Bbolt(Box::new(file)),
+            file_bytes,
             view,
             read,
-        });
+        })
     }
-    // The layout is computed first: the receiver waits at most 5 s for the next byte.
-    let mut file = store::Snapshot::default();
-    let file_bytes = loop {
-        let frozen = view.get().ok_or("the view was released")?;
-        let step = read.step(move |_| (file.plan(&frozen), file));
-        let (planned, rest) = step.await?;
-        file = rest;
-        if let Some(bytes) = planned? {
-            break bytes;
-        }
-    };
-    Ok(Prepared {
-        snapshot,
-        writer: Writer::Bbolt(Box::new(file)),
-        file_bytes,
-        view,
-        read,
-    })
 }
 
 /// The raft snapshot that belongs to a state.

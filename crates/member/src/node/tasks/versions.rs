@@ -20,7 +20,8 @@ use futures_util::future::join_all;
 use http::Request;
 use semver::Version;
 
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::peer_client::PeerClient;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::lines::minor;
 use crate::node::storage::Storage;
@@ -40,33 +41,103 @@ const FIRST: Version = Version::new(3, 0, 0);
 /// The newest version that this server implements, whichever it reports.
 const NEWEST: Version = Version::new(3, 7, 0);
 
-/// Never ends.
-pub(crate) async fn run(proposals: Proposals) {
-    let shared = &proposals.shared;
-    let mut leader = shared.raft_status.leader_changes();
-    loop {
-        let mut pause = INTERVAL;
-        let status = shared.status();
-        let term = status.led_term;
-        if is_behind(term, status.term) {
-            pause = CATCH_UP_INTERVAL;
-        } else if term != 0 {
-            let membership = shared.view().membership.clone();
-            let versions = versions(shared, &membership).await;
-            // The responses may have taken seconds.
-            if membership != shared.view().membership {
-                continue;
+pub(crate) struct VersionMonitor {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) client: Arc<PeerClient>,
+    pub(crate) server_version: &'static str,
+}
+
+impl VersionMonitor {
+    /// Never ends.
+    pub(crate) async fn run(self) {
+        let mut leader = self.observer.raft_status.leader_changes();
+        loop {
+            let mut pause = INTERVAL;
+            let status = self.observer.status();
+            let term = status.led_term;
+            if is_behind(term, status.term) {
+                pause = CATCH_UP_INTERVAL;
+            } else if term != 0 {
+                let membership = self.observer.view().membership.clone();
+                let versions = self.versions(&membership).await;
+                // The responses may have taken seconds.
+                if membership != self.observer.view().membership {
+                    continue;
+                }
+                if let Some(next) = decide(&membership, versions.iter().flatten().min()) {
+                    self.set(term, &membership, &next).await;
+                    pause = RETRY;
+                } else if let Some(highest) = versions.iter().flatten().max()
+                    && has_downgraded(&membership, highest)
+                {
+                    self.end_downgrade(term, &membership).await;
+                }
             }
-            if let Some(next) = decide(&membership, versions.iter().flatten().min()) {
-                set(&proposals, term, &membership, &next).await;
-                pause = RETRY;
-            } else if let Some(highest) = versions.iter().flatten().max()
-                && has_downgraded(&membership, highest)
-            {
-                end_downgrade(&proposals, term, &membership).await;
+            let _ = tokio::time::timeout(pause, leader.changed()).await;
+        }
+    }
+
+    async fn end_downgrade(&self, term: u64, membership: &Membership) {
+        let version = membership.version().unwrap_or_default();
+        tracing::info!(
+            "cluster-version" = version,
+            "the cluster has been downgraded"
+        );
+        let end = Command::DowngradeInfoSet(DowngradeInfoSetRequest::default());
+        if let Err(error) = self.proposals.propose(Some(term), end).await {
+            tracing::warn!(%error, "failed to cancel downgrade");
+        }
+    }
+
+    async fn set(&self, term: u64, membership: &Membership, next: &Version) {
+        let next = next.to_string();
+        match membership.version() {
+            None => tracing::info!(
+                "cluster-version" = minor(&next),
+                "setting up initial cluster version using v3 API"
+            ),
+            Some(version) => tracing::info!(
+                from = minor(version),
+                to = minor(&next),
+                "updating cluster version using v3 API"
+            ),
+        }
+        let set = Command::ClusterVersionSet(ClusterVersionSetRequest { ver: next.clone() });
+        match self.proposals.propose(Some(term), set).await {
+            Ok(_) => tracing::info!(
+                "cluster-version" = minor(&next),
+                "cluster version is updated"
+            ),
+            Err(error) => tracing::warn!(%error, "failed to update cluster version"),
+        }
+    }
+
+    /// The versions of all members, if all respond.
+    async fn versions(&self, membership: &Membership) -> Option<Vec<Version>> {
+        let own = self.observer.id().0;
+        let others = membership.members().filter(|member| member.id != own);
+        let asked = join_all(others.map(|member| self.version_of(member))).await;
+        let own = Version::parse(self.server_version).ok();
+        asked.into_iter().chain([own]).collect()
+    }
+
+    async fn version_of(&self, member: &Member) -> Option<Version> {
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = http::Uri::from_static("/version");
+        let response = self.client.ask(member, &request).await;
+        let version = response.and_then(|result| {
+            let versions: Versions = serde_json::from_slice(result.body())?;
+            Version::parse(&versions.etcdserver).map_err(io::Error::other)
+        });
+        let id = etcd_base::types::MemberId(member.id);
+        match version {
+            Ok(version) => Some(version),
+            Err(error) => {
+                tracing::warn!("remote-member-id" = %id, %error, "failed to get version");
+                None
             }
         }
-        let _ = tokio::time::timeout(pause, leader.changed()).await;
     }
 }
 
@@ -108,81 +179,23 @@ fn has_downgraded(membership: &Membership, highest: &Version) -> bool {
             .is_ok_and(|target| (highest.major, highest.minor) <= (target.major, target.minor))
 }
 
-async fn end_downgrade(proposals: &Proposals, term: u64, membership: &Membership) {
-    let version = membership.version().unwrap_or_default();
-    tracing::info!(
-        "cluster-version" = version,
-        "the cluster has been downgraded"
-    );
-    let end = Command::DowngradeInfoSet(DowngradeInfoSetRequest::default());
-    if let Err(error) = proposals.propose(Some(term), end).await {
-        tracing::warn!(%error, "failed to cancel downgrade");
-    }
-}
-
-async fn set(proposals: &Proposals, term: u64, membership: &Membership, next: &Version) {
-    let next = next.to_string();
-    match membership.version() {
-        None => tracing::info!(
-            "cluster-version" = minor(&next),
-            "setting up initial cluster version using v3 API"
-        ),
-        Some(version) => tracing::info!(
-            from = minor(version),
-            to = minor(&next),
-            "updating cluster version using v3 API"
-        ),
-    }
-    let set = Command::ClusterVersionSet(ClusterVersionSetRequest { ver: next.clone() });
-    match proposals.propose(Some(term), set).await {
-        Ok(_) => tracing::info!(
-            "cluster-version" = minor(&next),
-            "cluster version is updated"
-        ),
-        Err(error) => tracing::warn!(%error, "failed to update cluster version"),
-    }
-}
-
-/// The versions of all members, if all respond.
-async fn versions(shared: &Shared, membership: &Membership) -> Option<Vec<Version>> {
-    let own = shared.identity.member_id.0;
-    let others = membership.members().filter(|member| member.id != own);
-    let asked = join_all(others.map(|member| version_of(shared, member))).await;
-    let own = Version::parse(shared.settings.server_version).ok();
-    asked.into_iter().chain([own]).collect()
-}
-
 #[derive(serde::Deserialize)]
 struct Versions {
     etcdserver: String,
 }
 
-async fn version_of(shared: &Shared, member: &Member) -> Option<Version> {
-    let mut request = Request::new(Bytes::new());
-    *request.uri_mut() = http::Uri::from_static("/version");
-    let response = shared.ask(member, &request).await;
-    let version = response.and_then(|result| {
-        let versions: Versions = serde_json::from_slice(result.body())?;
-        Version::parse(&versions.etcdserver).map_err(io::Error::other)
-    });
-    let id = etcd_base::types::MemberId(member.id);
-    match version {
-        Ok(version) => Some(version),
-        Err(error) => {
-            tracing::warn!("remote-member-id" = %id, %error, "failed to get version");
-            None
-        }
-    }
-}
-
 /// Logs that the cluster version has changed from `former`, as every etcd member does.
-pub(crate) fn announce(storage: &Arc<Storage>, former: Option<&str>) {
-    let shared = &storage.shared;
-    let membership = shared.view().membership.clone();
+pub(crate) fn announce(
+    observer: &Observer,
+    storage: &Arc<Storage>,
+    server_version: &'static str,
+    former: Option<&str>,
+) {
+    let membership = observer.view().membership.clone();
     let Some(version) = membership.version() else {
         return;
     };
-    let identity = &shared.identity;
+    let identity = &observer.identity;
     match former {
         None => tracing::info!(
             "cluster-id" = %identity.cluster_id,
@@ -218,17 +231,21 @@ pub(crate) fn announce(storage: &Arc<Storage>, former: Option<&str>) {
     tracing::info!("new-storage-version" = stored, "updated storage version");
     let downgrade = membership.downgrade();
     if downgrade.enabled && downgrade.target_version == version {
-        tokio::spawn(announce_downgrade(storage.clone(), version.to_owned()));
+        tokio::spawn(announce_downgrade(
+            storage.clone(),
+            server_version,
+            version.to_owned(),
+        ));
     }
 }
 
 /// Makes the older version durable first. The WAL's commit index may lag, so after a crash a member
 /// without a quorum would not apply the change again, and would not convert its data.
-async fn announce_downgrade(storage: Arc<Storage>, version: String) {
+async fn announce_downgrade(storage: Arc<Storage>, server_version: &'static str, version: String) {
     if storage.with_store(|_| ()).await.is_ok() {
         tracing::info!(
             "target-version" = version,
-            "server-version" = storage.shared.settings.server_version,
+            "server-version" = server_version,
             fix = "stop this etcd, and start the target version on its data directory",
             "The server is ready to downgrade"
         );

@@ -1,8 +1,10 @@
 //! Adds the witness of `ETCD_WITNESS`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::handle::NodeHandle;
+use crate::node::observer::Observer;
+use crate::node::witness::changes::Witness;
 use crate::node::witness::conditions::NOT_ATOMIC;
 
 /// How often the leader tries to add the witness of its settings.
@@ -11,17 +13,17 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_secs(30);
 
 /// Adds it whenever this member leads two voters without one. Never ends.
-pub(crate) async fn run(node: NodeHandle, url: String) {
+pub(crate) async fn run(observer: Arc<Observer>, witness: Arc<Witness>, url: String) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let membership = node.view().membership.clone();
+        let membership = observer.view().membership.clone();
         let is_there = membership
             .witness()
             .is_some_and(|it| it.peer_urls == [url.trim_end_matches('/')]);
-        if node.shared.is_leader()
+        if observer.is_leader()
             && !is_there
             && membership.voters().count() > 1
-            && let Err(error) = node.add_witness(&url).await
+            && let Err(error) = witness.add(&url).await
         {
             // The other member's result arrives as text.
             if error.to_string().contains(NOT_ATOMIC) {

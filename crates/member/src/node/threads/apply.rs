@@ -16,10 +16,9 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::node::messages::{AfterCheckpoint, ApplyInput, CheckpointInput, Installed};
 use crate::node::queue::{OrderedOutbox, Receiver, Sender};
-use crate::node::shared::Shared;
 use crate::node::startup::lines;
 use crate::node::startup::state::Received;
-use crate::node::threads::apply::applier::{Applier, Outputs};
+use crate::node::threads::apply::applier::{Applier, ApplyContext};
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
@@ -38,7 +37,7 @@ pub(crate) struct ApplyStage {
     /// While this outbox has a backlog, the stage takes no input. That bounds the memory of changes
     /// that await a checkpoint.
     checkpoints: OrderedOutbox<CheckpointInput>,
-    shared: Arc<Shared>,
+    context: Arc<ApplyContext>,
     phase: Phase,
     next_timer: Instant,
     /// Only for [`Fault::StaleMembers`].
@@ -54,7 +53,11 @@ enum Phase {
 
 impl PipelineStage for ApplyStage {
     fn step(&mut self) -> Stepped {
-        if !self.checkpoints.flush() || self.shared.watches.0.is_congested(self.shared.clock.now())
+        if !self.checkpoints.flush()
+            || self
+                .context
+                .watches
+                .is_congested(self.context.observer.clock.now())
         {
             return Ok(Next::Retry);
         }
@@ -69,7 +72,11 @@ impl PipelineStage for ApplyStage {
             },
             Phase::Stopping => return Ok(Next::Stopped),
         }
-        self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
+        self.context
+            .observer
+            .published
+            .rounds
+            .fetch_add(1, Ordering::Relaxed);
         match self.phase {
             Phase::Applying => Ok(self.maintain()?),
             _ => Ok(Next::Now),
@@ -83,7 +90,7 @@ impl PipelineStage for ApplyStage {
 
 impl Drop for ApplyStage {
     fn drop(&mut self) {
-        self.shared.watches.0.stop();
+        self.context.watches.stop();
     }
 }
 
@@ -92,17 +99,17 @@ impl ApplyStage {
         (state, snapshot_index): (State, u64),
         inputs: Receiver<ApplyInput>,
         checkpoints: Sender<CheckpointInput>,
-        outputs: Outputs,
-        shared: Arc<Shared>,
+        context: ApplyContext,
     ) -> Result<Self, Fatal> {
+        let context = Arc::new(context);
         Ok(Self {
-            applier: Applier::new(state, snapshot_index, Arc::new(outputs), shared.clone())?,
+            applier: Applier::new(state, snapshot_index, context.clone())?,
             inputs,
             checkpoints: OrderedOutbox::new(checkpoints),
             phase: Phase::Applying,
-            next_timer: shared.clock.now() + TIMER,
+            next_timer: context.observer.clock.now() + TIMER,
             stale_members: None,
-            shared,
+            context,
         })
     }
 
@@ -110,7 +117,7 @@ impl ApplyStage {
     /// input.
     fn take_inputs(&mut self) -> Result<(), Fatal> {
         let (mut entries, mut other) = (Vec::new(), None);
-        while other.is_none() && entries.len() < self.shared.limits.batch_entries {
+        while other.is_none() && entries.len() < self.context.limits.batch_entries {
             match self.inputs.take() {
                 Some(ApplyInput::Entries(more)) if entries.is_empty() => entries = more,
                 Some(ApplyInput::Entries(more)) => entries.extend(more),
@@ -118,9 +125,15 @@ impl ApplyStage {
                 None => break,
             }
         }
-        if is_planted(Fault::StaleMembers) && self.shared.raft.has_ended() {
-            self.stale_members
-                .get_or_insert(self.shared.published.load().membership.conf_state());
+        if is_planted(Fault::StaleMembers) && self.context.raft.has_ended() {
+            self.stale_members.get_or_insert(
+                self.context
+                    .observer
+                    .published
+                    .load()
+                    .membership
+                    .conf_state(),
+            );
         }
         if !entries.is_empty() {
             self.applier.apply_batch(entries)?;
@@ -144,7 +157,7 @@ impl ApplyStage {
 
     /// Does the pruning and checkpointing that is due.
     fn maintain(&mut self) -> Result<Next, Fatal> {
-        let now = self.shared.clock.now();
+        let now = self.context.observer.clock.now();
         self.applier.compact(now)?;
         if now >= self.next_timer {
             self.next_timer = now + TIMER;
@@ -154,7 +167,7 @@ impl ApplyStage {
             // While checkpoints are being written, the next one grows up to a limit instead of
             // delaying responses.
             if self.checkpoints.is_full() && self.applier.can_postpone_checkpoint() {
-                let retry = now + self.shared.limits.retry;
+                let retry = now + self.context.limits.retry;
                 let next_step = self.applier.compactions.next_step();
                 return Ok(Next::Input(Some(
                     next_step.map_or(retry, |at| at.min(retry)),
@@ -180,7 +193,7 @@ impl ApplyStage {
     }
 
     fn begin_install(&mut self, received: Box<Received>) {
-        lines::installing("applying", &self.shared, received.applied());
+        lines::installing("applying", &self.context.observer, received.applied());
         metrics::global().snapshot_apply_in_progress.set(1);
         let (responder, state) = oneshot::channel();
         let then = self.applier.abandon();
@@ -197,9 +210,9 @@ impl ApplyStage {
         let Installed { state, mut waiting } = installed;
         tracing::info!("applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
-        let (index, outputs) = (state.machine.applied_index(), self.applier.outputs.clone());
+        let index = state.machine.applied_index();
         waiting.extend(self.applier.compactions.clear());
-        self.applier = Applier::new(state, index, outputs, self.shared.clone())?;
+        self.applier = Applier::new(state, index, self.context.clone())?;
         for then in waiting {
             self.applier.after_compactions(then);
         }
@@ -207,8 +220,8 @@ impl ApplyStage {
         metrics::global().snapshot_apply_in_progress.set(0);
         lines::installing(
             "applied",
-            &self.shared,
-            (index, self.shared.published.term()),
+            &self.context.observer,
+            (index, self.context.observer.published.term()),
         );
         Ok(())
     }

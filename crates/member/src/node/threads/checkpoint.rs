@@ -18,20 +18,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
 use crate::node::messages::{
     AfterCheckpoint, CheckpointInput, CheckpointTask, DefragmentResponder, Installed, RaftInput,
 };
-use crate::node::queue::{OrderedOutbox, Receiver};
+use crate::node::observer::Observer;
+use crate::node::queue::{OrderedOutbox, Receiver, Sender};
 use crate::node::reads::frozen_view::FrozenView;
 use crate::node::reads::needs::Need;
-use crate::node::shared::Shared;
+use crate::node::reads::read_pool::ReadPool;
+use crate::node::settings::Settings;
+use crate::node::snap_files;
 use crate::node::startup::state::Received;
 use crate::node::threads::checkpoint::pins::{FileState, Pins, Room};
 use crate::node::threads::checkpoint::sweeps::{Sweeps, Swept};
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::node::threads::shrink::ShrinkPolicy;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
+use etcd_base::disk::Disk;
 use etcd_base::failpoint;
 use etcd_base::types::BoxError;
 use etcd_core::membership::Membership;
@@ -39,7 +44,7 @@ use etcd_datadir::migration::snap_file;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::{
-    Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError, Written,
+    Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError, Values, Written,
 };
 
 /// Interval of snapshot records in bytes of log; limits how much log a restart reads in addition to
@@ -59,13 +64,26 @@ const GROWN_CACHE_BYTES_MAX: u64 = 64 << 20;
 /// The base size of the record cache is at least this fraction of the database.
 const VALUE_CACHE_PART: u64 = 256;
 
+/// What the stage uses besides its queue and the database.
+pub(crate) struct CheckpointContext {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) raft: Sender<RaftInput>,
+    pub(crate) values: Arc<Values>,
+    pub(crate) read_pool: Arc<ReadPool>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) settings: Arc<Settings>,
+    /// Revisions that one transaction of a sweep removes.
+    pub(crate) sweep_revisions: usize,
+}
+
 pub(crate) struct CheckpointStage {
     /// Declared before the store, so that it is dropped first.
     pins: Pins,
     pub(crate) store: Store,
     pub(crate) inputs: Receiver<CheckpointInput>,
     raft: OrderedOutbox<RaftInput>,
-    shared: Arc<Shared>,
+    context: Arc<CheckpointContext>,
     /// Size of the entries since the last snapshot record.
     unmarked_log_bytes: usize,
     /// The last main revision in the database.
@@ -118,7 +136,8 @@ impl PipelineStage for CheckpointStage {
             return Ok(Next::Now);
         }
         let has_readers = !self.pins.is_empty() || self.store.has_replaced();
-        let next_release = has_readers.then(|| self.shared.clock.now() + READERS_INTERVAL);
+        let next_release =
+            has_readers.then(|| self.context.observer.clock.now() + READERS_INTERVAL);
         Ok(Next::Input(
             next_sweep.into_iter().chain(next_release).min(),
         ))
@@ -137,25 +156,26 @@ impl CheckpointStage {
     pub(crate) fn new(
         store: Store,
         inputs: Receiver<CheckpointInput>,
-        shared: Arc<Shared>,
+        context: CheckpointContext,
+        shrink_gain_bytes: u64,
     ) -> Self {
         let mut this = Self {
             pins: Pins::new(),
-            revision: shared.published.load().mvcc.revision(),
+            revision: context.observer.published.load().mvcc.revision(),
             file: FileState::default(),
             sweeps: Sweeps::new(
-                shared.settings.compaction_pause,
-                shared.settings.compaction_batch_revisions,
+                context.settings.compaction_pause,
+                context.settings.compaction_batch_revisions,
             ),
             store,
             inputs,
-            raft: OrderedOutbox::new(shared.raft.clone()),
+            raft: OrderedOutbox::new(context.raft.clone()),
             shrink: ShrinkPolicy::new(
-                shared.settings.wal_segment_bytes,
-                shared.limits.shrink_gain_bytes,
-                shared.clock.now(),
+                context.settings.wal_segment_bytes,
+                shrink_gain_bytes,
+                context.observer.clock.now(),
             ),
-            shared,
+            context: Arc::new(context),
             unmarked_log_bytes: 0,
             defragmentation: None,
             next_defragmentation: Vec::new(),
@@ -167,14 +187,14 @@ impl CheckpointStage {
     fn write(&mut self, task: CheckpointTask) -> Result<(), StoreError> {
         let (checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
         let written_bytes = self.commit(|store| store.write(&checkpoint))?;
-        self.shared.disk_space.written(task.disk_bytes);
-        self.shared.values.durable(task.revision);
+        self.context.disk_space.written(task.disk_bytes);
+        self.context.values.durable(task.revision);
         self.revision = task.revision;
         metrics::global()
             .checkpoint_lag_bytes
             .add(-(log_bytes as i64));
         self.measure();
-        let status = &self.shared.checkpoint_status;
+        let status = &self.context.observer.checkpoint_status;
         let index = checkpoint.applied_index;
         status.index.store(index, Ordering::Release);
         self.unmarked_log_bytes += log_bytes;
@@ -192,33 +212,34 @@ impl CheckpointStage {
 
     /// Takes the step of a sweep that is due. Returns when the next one is.
     fn sweep(&mut self) -> Result<Option<Instant>, StoreError> {
-        let shared = self.shared.clone();
-        let began = shared.clock.now();
+        let context = self.context.clone();
+        let began = context.observer.clock.now();
         match self.sweeps.next_step() {
             Some(due) if due <= began => {}
             later => return Ok(later),
         }
-        let needs = shared.read_pool.needs.all();
+        let needs = context.read_pool.needs.all();
         let Some(compacted) = self.sweeps.admitted(&needs) else {
             return Ok(Some(began + READERS_INTERVAL));
         };
         self.retain(&needs, compacted)?;
-        shared.values.prune(compacted);
-        let deadline = began + SWEEP_STEP * shared.checkpoint_status.scale() as u32;
+        context.values.prune(compacted);
+        let deadline = began + SWEEP_STEP * context.observer.checkpoint_status.scale() as u32;
         let limits = (compacted, self.removals_max());
         let (mut sweeps, mut swept) = (std::mem::take(&mut self.sweeps), Swept::default());
         failpoint::hit("compactBeforeCommitBatch");
         self.commit(|store| {
             store.remove(|remover| {
-                swept = sweeps.fill(remover, limits, || shared.clock.now() >= deadline)?;
+                swept =
+                    sweeps.fill(remover, limits, || context.observer.clock.now() >= deadline)?;
                 Ok(())
             })
         })?;
         failpoint::hit("compactAfterCommitBatch");
-        shared.values.forget(&swept.removed);
+        context.values.forget(&swept.removed);
         self.measure();
-        let size_bytes = shared.published.load().size_bytes;
-        let then = sweeps.stepped(&swept, (began, shared.clock.now()), size_bytes);
+        let size_bytes = context.observer.published.load().size_bytes;
+        let then = sweeps.stepped(&swept, (began, context.observer.clock.now()), size_bytes);
         self.sweeps = sweeps;
         then.into_iter().for_each(|then| self.perform(then));
         self.begin_due_defragmentation();
@@ -239,12 +260,13 @@ impl CheckpointStage {
         if self.pins.is_empty() {
             return;
         }
-        self.pins.release_unused(&self.shared.read_pool.needs.all());
+        self.pins
+            .release_unused(&self.context.read_pool.needs.all());
         self.pins.release_excess(self.room());
     }
 
     fn room(&self) -> Room {
-        let settings = &self.shared.settings;
+        let settings = &self.context.settings;
         Room {
             file: self.file,
             free_bytes: self.store.free_bytes().unwrap_or(u64::MAX),
@@ -257,11 +279,11 @@ impl CheckpointStage {
     /// How many revisions one transaction can remove with the free space and a small part of the
     /// reserve.
     fn removals_max(&self) -> usize {
-        let spare_bytes = self.shared.settings.wal_segment_bytes / 16;
+        let spare_bytes = self.context.settings.wal_segment_bytes / 16;
         let fitting = self.store.free_bytes().map_or(usize::MAX, |free_bytes| {
             REMOVALS_MIN.max(free_bytes.saturating_add(spare_bytes) / REMOVAL_BYTES) as usize
         });
-        fitting.min(self.shared.limits.sweep_revisions)
+        fitting.min(self.context.sweep_revisions)
     }
 
     /// Writes one transaction, and returns its size.
@@ -294,17 +316,17 @@ impl CheckpointStage {
     }
 
     fn install(&mut self, received: Received) -> Result<State, StoreError> {
-        let shared = self.shared.clone();
+        let context = self.context.clone();
         let (index, _) = received.applied();
-        self.retain(&shared.read_pool.needs.all(), received.compact_revision())?;
-        let state = self.watched(|store| received.install(store, &shared.values))?;
+        self.retain(&context.read_pool.needs.all(), received.compact_revision())?;
+        let state = self.watched(|store| received.install(store, &context.values))?;
         failpoint::hit("raftAfterWALRelease");
         self.revision = state.machine.revision();
         self.file.generation += 1;
         self.measure();
         // The log already has this snapshot record.
         self.unmarked_log_bytes = 0;
-        let status = &shared.checkpoint_status;
+        let status = &context.observer.checkpoint_status;
         status.index.store(index, Ordering::Release);
         Ok(state)
     }
@@ -334,7 +356,9 @@ impl CheckpointStage {
                 let _ =
                     responder.send(view.inspect(|view| self.pins.hold_for_scrub(view, self.file)));
             }
-            AfterCheckpoint::Sweep(sweep) => self.sweeps.push(*sweep, self.shared.clock.now()),
+            AfterCheckpoint::Sweep(sweep) => {
+                self.sweeps.push(*sweep, self.context.observer.clock.now())
+            }
             AfterCheckpoint::Mark => {}
             AfterCheckpoint::Run(run) => run(&mut self.store),
             AfterCheckpoint::Defragment(responder) => self.next_defragmentation.push(responder),
@@ -345,17 +369,17 @@ impl CheckpointStage {
         self.begin_requested_defragmentation();
         let size = self.store.size().unwrap_or_default();
         let is_idle = self.defragmentation.is_none() && self.sweeps.is_empty();
-        if is_idle && self.shrink.is_due(size, self.shared.clock.now()) {
+        if is_idle && self.shrink.is_due(size, self.context.observer.clock.now()) {
             match self.admit_defragmentation() {
                 Ok(()) => {
                     self.defragmentation = Some(Defragmentation::begin(
-                        self.shared.clock,
+                        self.context.observer.clock,
                         &self.store,
                         Vec::new(),
                     ))
                 }
                 Err(error) => {
-                    self.shrink.failed(self.shared.clock.now());
+                    self.shrink.failed(self.context.observer.clock.now());
                     tracing::warn!(path = %self.store.path().display(), %error, "failed to shrink the database file; its free space will be reused");
                 }
             }
@@ -374,7 +398,7 @@ impl CheckpointStage {
         self.store.abandon_defragmentation();
         let callers = std::mem::take(&mut self.next_defragmentation);
         self.defragmentation = Some(Defragmentation::begin(
-            self.shared.clock,
+            self.context.observer.clock,
             &self.store,
             callers,
         ));
@@ -386,8 +410,8 @@ impl CheckpointStage {
     fn admit_defragmentation(&mut self) -> Result<(), StoreError> {
         let free_bytes = self.store.free_bytes();
         let is_tight = |free_bytes: &u64| {
-            self.shared.disk_space.state().is_tight
-                || *free_bytes < 2 * self.shared.settings.wal_segment_bytes
+            self.context.disk_space.state().is_tight
+                || *free_bytes < 2 * self.context.settings.wal_segment_bytes
         };
         self.shrink.limit_reserve(free_bytes.filter(is_tight));
         self.shrink.require_space(self.store.size()?, free_bytes)
@@ -399,7 +423,10 @@ impl CheckpointStage {
         &mut self,
         work: impl FnOnce(&mut Store) -> Result<R, StoreError>,
     ) -> Result<R, StoreError> {
-        let (clock, status) = (self.shared.clock, &self.shared.checkpoint_status);
+        let (clock, status) = (
+            self.context.observer.clock,
+            &self.context.observer.checkpoint_status,
+        );
         status.begin(clock.now_milliseconds());
         let result = work(&mut self.store);
         status.end(clock.now_milliseconds());
@@ -412,19 +439,21 @@ impl CheckpointStage {
             return;
         };
         (self.file.bytes, self.file.content_bytes) = (size.allocated_bytes, size.in_use_bytes);
-        (self.shared.checkpoint_status.generation).store(self.file.generation, Ordering::Relaxed);
+        (self.context.observer.checkpoint_status.generation)
+            .store(self.file.generation, Ordering::Relaxed);
         metrics::global()
             .db_physical_size
             .set(self.file.bytes as i64);
-        let budget_bytes = self.shared.settings.memory_budget_bytes;
-        self.shared
+        let budget_bytes = self.context.settings.memory_budget_bytes;
+        self.context
+            .observer
             .checkpoint_status
             .rescale(self.file.bytes, budget_bytes);
         let cache_bytes = (size.in_use_bytes / VALUE_CACHE_PART).min(budget_bytes / 4);
-        self.shared.values.grow_cache(cache_bytes as usize);
+        self.context.values.grow_cache(cache_bytes as usize);
         let grown_bytes = GROWN_CACHE_BYTES_MAX.min(budget_bytes / 4);
-        if self.shared.settings.value_cache_bytes_max > 0 {
-            self.shared.values.allow_cache_growth(grown_bytes as usize);
+        if self.context.settings.value_cache_bytes_max > 0 {
+            self.context.values.allow_cache_growth(grown_bytes as usize);
         }
     }
 
@@ -464,7 +493,8 @@ impl CheckpointStage {
     }
 
     fn report_progress(&self) {
-        *self.shared.checkpoint_status.defragmented.lock() = self.store.defragmentation_progress();
+        *self.context.observer.checkpoint_status.defragmented.lock() =
+            self.store.defragmentation_progress();
     }
 
     fn end_defragmentation(&mut self, outcome: Result<(), StoreError>) {
@@ -474,8 +504,11 @@ impl CheckpointStage {
             let is_copied = outcome.is_ok();
             let took = defragmentation.end(&self.store, outcome);
             match self.store.size() {
-                Ok(size) if is_copied => self.shrink.copied(size, took, self.shared.clock.now()),
-                _ => self.shrink.failed(self.shared.clock.now()),
+                Ok(size) if is_copied => {
+                    self.shrink
+                        .copied(size, took, self.context.observer.clock.now())
+                }
+                _ => self.shrink.failed(self.context.observer.clock.now()),
             }
         }
     }
@@ -490,32 +523,37 @@ impl CheckpointStage {
         }
         if let Some(former_index) = snapshot {
             tracing::info!(
-                "local-member-id" = %self.shared.identity.member_id,
+                "local-member-id" = %self.context.observer.id(),
                 "local-member-applied-index" = index,
                 "local-member-snapshot-index" = former_index,
-                "local-member-snapshot-count" = self.shared.settings.snapshot_entries,
+                "local-member-snapshot-count" = self.context.settings.snapshot_entries,
                 "snapshot-forced" = false,
                 "triggering snapshot"
             );
         }
         // Only here: the file of a received snapshot may never get a record, and must not displace
         // one that has.
-        let settings = &self.shared.settings;
+        let settings = &self.context.settings;
         let snap_dir = settings.member_dir.join("snap");
         if let Err(error) =
-            snap_file::purge(&*self.shared.disk, &snap_dir, settings.snapshot_files_max)
+            snap_file::purge(&*self.context.disk, &snap_dir, settings.snapshot_files_max)
         {
             tracing::warn!(path = %snap_dir.display(), %error, "failed to purge .snap files");
         }
-        self.shared
-            .write_snap_file((index, term), checkpoint.conf_state.clone(), members);
+        snap_files::write(
+            &*self.context.disk,
+            &snap_dir,
+            (index, term),
+            checkpoint.conf_state.clone(),
+            members,
+        );
         let mark = RaftInput::Checkpointed {
             index,
             term,
             conf_state: checkpoint.conf_state,
         };
         self.raft.send(mark);
-        if self.shared.raft.has_ended() {
+        if self.context.raft.has_ended() {
             return;
         }
         self.unmarked_log_bytes = 0;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::node::messages::RaftInput;
-use crate::node::queue::{OrderedOutbox, Receiver};
-use crate::node::shared::Shared;
+use crate::node::queue::{OrderedOutbox, Receiver, Sender};
+use crate::node::repair::state::RepairTracker;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_core::raft::Fetch;
 use etcd_storage::wal::LogReader;
@@ -14,24 +14,31 @@ pub(crate) struct FetchStage {
     log: LogReader,
     pub(crate) inputs: Receiver<Fetch>,
     raft: OrderedOutbox<RaftInput>,
-    shared: Arc<Shared>,
+    tracker: Arc<RepairTracker>,
+    fetch_bytes: usize,
 }
 
 impl FetchStage {
-    pub(crate) fn new(log: LogReader, inputs: Receiver<Fetch>, shared: Arc<Shared>) -> Self {
-        let raft = OrderedOutbox::new(shared.raft.clone());
+    pub(crate) fn new(
+        log: LogReader,
+        inputs: Receiver<Fetch>,
+        raft: Sender<RaftInput>,
+        tracker: Arc<RepairTracker>,
+        fetch_bytes: usize,
+    ) -> Self {
         Self {
             log,
             inputs,
-            raft,
-            shared,
+            raft: OrderedOutbox::new(raft),
+            tracker,
+            fetch_bytes,
         }
     }
 }
 
 impl PipelineStage for FetchStage {
     fn step(&mut self) -> Stepped {
-        if self.shared.raft.has_ended() {
+        if self.raft.has_ended() {
             return Ok(Next::Stopped);
         }
         if !self.raft.flush() {
@@ -41,14 +48,12 @@ impl PipelineStage for FetchStage {
             return Ok(Next::Input(None));
         };
         let Fetch { first, last, term } = fetch;
-        let entries = self
-            .log
-            .read(first, last, term, self.shared.limits.fetch_bytes);
+        let entries = self.log.read(first, last, term, self.fetch_bytes);
         // Without these entries the member gets a snapshot.
         let entries = entries.unwrap_or_else(|error| {
             tracing::warn!(%error, first, last, "failed to read entries for a lagging member");
             if error.is_corruption() {
-                self.shared.repairs.suspect_log(0);
+                self.tracker.suspect_log(0);
             }
             Vec::new()
         });

@@ -8,14 +8,17 @@ pub(crate) mod wakeup;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
+use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
+use crate::node::host::Host;
 use crate::node::messages::{ApplyInput, RaftDriver, RaftInput, ReadResponder, Waiter, WalTask};
+use crate::node::observer::Observer;
 use crate::node::queue::{OrderedOutbox, Receiver, Sender};
-use crate::node::shared::Shared;
+use crate::node::settings::Settings;
 use crate::node::startup::lines;
 use crate::node::startup::state::Received;
 use crate::node::threads::heartbeats::Heartbeats;
@@ -32,12 +35,27 @@ use etcd_core::machine::Fatal;
 use etcd_core::membership::Membership;
 use etcd_core::raft::{
     Actions, Fetch, LineKind, LineLevel, LogLine, Rejected, RequestRejected, SoftState, Space,
-    WitnessStatus,
+    WitnessRequest, WitnessStatus,
 };
 use etcd_platform::metrics;
 
 /// Maximum number of inputs processed before collecting raft's actions.
 const INPUTS_PER_ROUND_MAX: usize = 512;
+
+/// What the stage uses besides the queues of other stages.
+pub(crate) struct RaftContext {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) tick: Duration,
+    /// The stage's own queue.
+    pub(crate) raft: Sender<RaftInput>,
+    /// Members that need a snapshot, for the task that creates it.
+    pub(crate) snapshots_wanted: mpsc::UnboundedSender<u64>,
+    /// Raft has at most one request per witness in progress.
+    pub(crate) witness_requests: mpsc::UnboundedSender<WitnessRequest>,
+}
 
 pub(crate) struct RaftStage {
     pub(crate) driver: RaftDriver,
@@ -46,14 +64,12 @@ pub(crate) struct RaftStage {
     wal: OrderedOutbox<WalTask>,
     /// Committed entries and snapshots share this queue, so they reach the state machine in order.
     apply: OrderedOutbox<ApplyInput>,
-    shared: Arc<Shared>,
+    context: RaftContext,
     next_tick: Instant,
     /// The applied membership that raft was last given.
     membership: Arc<Membership>,
     /// A snapshot that raft has accepted, until the log has recorded it.
     received: Option<Box<Received>>,
-    /// Members that need a snapshot, for the task that creates it.
-    snapshots_wanted: mpsc::UnboundedSender<u64>,
     /// Members for which raft is about to return a snapshot message.
     offered: Vec<(u64, oneshot::Sender<Message>)>,
     heartbeats: Heartbeats,
@@ -68,7 +84,7 @@ pub(crate) struct RaftStage {
 
 impl PipelineStage for RaftStage {
     fn step(&mut self) -> Stepped {
-        if self.shared.raft.has_ended() {
+        if self.context.raft.has_ended() {
             let is_flushed = self.wal.flush() & self.apply.flush();
             return Ok(if is_flushed {
                 Next::Stopped
@@ -78,7 +94,7 @@ impl PipelineStage for RaftStage {
         }
         // Detect a pause of the process before taking inputs, so that the pause does not count
         // against their deadlines.
-        self.notice_pause(self.shared.clock.now());
+        self.notice_pause(self.context.observer.clock.now());
         if !self.drain()? {
             // The backlogs can be dropped: their contents are either unacknowledged or already in
             // the WAL.
@@ -87,7 +103,7 @@ impl PipelineStage for RaftStage {
             self.apply.finish(ApplyInput::Stop);
             return Ok(Next::Now);
         }
-        let now = self.shared.clock.now();
+        let now = self.context.observer.clock.now();
         self.tick(now);
         if self
             .held_writes
@@ -97,7 +113,8 @@ impl PipelineStage for RaftStage {
             self.release_writes()?;
         }
         let is_behind = self.act()?;
-        self.shared
+        self.context
+            .observer
             .raft_status
             .rounds
             .fetch_add(1, Ordering::Relaxed);
@@ -120,21 +137,19 @@ impl RaftStage {
         wal: Sender<WalTask>,
         apply: Sender<ApplyInput>,
         fetches: Sender<Fetch>,
-        snapshots_wanted: mpsc::UnboundedSender<u64>,
-        shared: Arc<Shared>,
+        context: RaftContext,
     ) -> Self {
-        let membership = shared.published.load().membership.clone();
+        let membership = context.observer.published.load().membership.clone();
         let mut this = Self {
             driver,
             inputs,
             fetches: OrderedOutbox::new(fetches),
             wal: OrderedOutbox::new(wal),
             apply: OrderedOutbox::new(apply),
-            next_tick: shared.clock.now() + shared.limits.tick,
+            next_tick: context.observer.clock.now() + context.tick,
             membership,
-            shared,
+            context,
             received: None,
-            snapshots_wanted,
             offered: Vec::new(),
             heartbeats: Heartbeats::default(),
             slow_reads: SlowReads::default(),
@@ -149,7 +164,7 @@ impl RaftStage {
     /// If the whole process was paused (a suspended machine), raft gets one tick rather than
     /// starting an election.
     fn notice_pause(&mut self, now: Instant) {
-        let tick = self.shared.limits.tick;
+        let tick = self.context.tick;
         if now > self.next_tick + 3 * tick {
             let missed = (now - self.next_tick).div_duration_f64(tick);
             self.driver.resume_after(missed as u64);
@@ -158,18 +173,18 @@ impl RaftStage {
     }
 
     fn tick(&mut self, now: Instant) {
-        let tick = self.shared.limits.tick;
+        let tick = self.context.tick;
         self.notice_pause(now);
         while self.next_tick <= now {
             if let Some((request, ticks)) = self.driver.unconfirmed_reads() {
                 // Includes the tick that follows, which may be the reader's last.
                 let waited = tick * (ticks as u32 + 1);
-                let timeout = self.shared.settings.request_timeout();
+                let timeout = self.context.observer.request_timeout;
                 self.slow_reads.observe(request, waited, timeout, now);
             }
             self.driver
                 .core
-                .report_connectivity(self.shared.host.connectivity());
+                .report_connectivity(self.context.host.connectivity());
             self.driver.tick();
             self.set_silent_ticks(self.silent_ticks.saturating_add(1));
             self.next_tick += tick;
@@ -238,7 +253,8 @@ impl RaftStage {
                     let mut received = Some(received);
                     if self.driver.core.takes_snapshot(index) {
                         self.received = received.take();
-                        self.shared
+                        self.context
+                            .observer
                             .raft_status
                             .snapshot_index
                             .store(index, Ordering::Release);
@@ -283,9 +299,15 @@ impl RaftStage {
     }
 
     fn checkpointed(&mut self, index: u64) -> u64 {
-        let (free_bytes, is_database_elsewhere) = *self.shared.disk_space.wal_volume.lock();
+        let (free_bytes, is_database_elsewhere) = *self.context.disk_space.wal_volume.lock();
         self.driver.core.report_space(Space {
-            database_bytes: self.shared.published.load().size_bytes.unsigned_abs(),
+            database_bytes: self
+                .context
+                .observer
+                .published
+                .load()
+                .size_bytes
+                .unsigned_abs(),
             free_bytes,
             is_database_elsewhere,
         });
@@ -306,7 +328,7 @@ impl RaftStage {
 
     fn receive(&mut self, message: Message) -> Result<(), Rejected> {
         let from = MemberId(message.from);
-        let status = &self.shared.raft_status;
+        let status = &self.context.observer.raft_status;
         if message.msg_type == MessageType::MsgAppend as i32 && from.0 == status.leader() {
             status
                 .leader_commit_index
@@ -327,7 +349,7 @@ impl RaftStage {
         if is_leading && from.0 == self.driver.core.soft_state().leader {
             self.set_silent_ticks(0);
         }
-        match stepped.inspect_err(|error| self.shared.host.rejected(error)) {
+        match stepped.inspect_err(|error| self.context.host.rejected(error)) {
             Ok(()) => Ok(()),
             Err(error @ (Rejected::LostData { .. } | Rejected::Diverged { .. })) => Err(error),
             Err(error) if error.is_malformed() => {
@@ -356,17 +378,17 @@ impl RaftStage {
         self.publish_sole_leader();
         self.publish_witness();
         let has_backlog = !(self.wal.flush() & self.fetches.flush() & self.apply.flush());
-        let (driver, shared) = (&self.driver, &*self.shared);
-        let status = &shared.raft_status;
+        let driver = &self.driver;
+        let status = &self.context.observer.raft_status;
         let has_persisted = status
             .awaits_persisted
             .request(has_backlog || driver.awaits_persisted(), || {
-                shared.wal_status.persisted() > persisted
+                self.context.observer.wal_status.persisted() > persisted
             });
         let has_applied = status
             .awaits_applied
             .request(has_backlog || driver.awaits_applied(), || {
-                shared.published.applied_index() > applied
+                self.context.observer.published.applied_index() > applied
             });
         Ok(has_persisted || has_applied)
     }
@@ -374,7 +396,7 @@ impl RaftStage {
     /// Reads the progress of the `wal` and `apply` stages. Returns the number of the last durable
     /// write, and the applied index.
     fn poll_progress(&mut self) -> Result<(u64, u64), Fatal> {
-        let state = self.shared.published.load();
+        let state = self.context.observer.published.load();
         let applied = state.applied_index;
         if !Arc::ptr_eq(&state.membership, &self.membership) {
             self.membership = state.membership.clone();
@@ -390,18 +412,18 @@ impl RaftStage {
             // Reads must stop skipping the read index before a new member receives any entry.
             self.publish_sole_leader();
         }
-        let persisted = self.shared.wal_status.persisted();
+        let persisted = self.context.observer.wal_status.persisted();
         self.driver.core.persisted(persisted);
         self.driver.applied(applied);
         Ok((persisted, applied))
     }
 
     fn perform(&mut self, mut actions: Actions<Box<Waiter>, ReadResponder>) {
-        self.shared.host.acting(&actions);
+        self.context.host.acting(&actions);
         if let Some(state) = actions.state {
             self.publish_leadership(state);
         }
-        let commit_index = &self.shared.raft_status.commit_index;
+        let commit_index = &self.context.observer.raft_status.commit_index;
         commit_index.store(self.driver.committed(), Ordering::Release);
         if actions.install.is_some() {
             failpoint::hit("raftBeforeApplySnap");
@@ -427,18 +449,18 @@ impl RaftStage {
             self.send_snapshots(&mut actions.messages);
         }
         if !actions.messages.is_empty() {
-            let interval = self.shared.settings.heartbeat_interval;
+            let interval = self.context.settings.heartbeat_interval;
             self.heartbeats.sending(&actions.messages, interval);
-            self.shared.host.send(actions.messages);
+            self.context.host.send(actions.messages);
         }
         for fetch in actions.fetches {
             self.fetches.send(fetch);
         }
         if let Some(request) = actions.witness {
-            let _ = self.shared.witness_requests.send(request);
+            let _ = self.context.witness_requests.send(request);
         }
         for member in actions.snapshots_wanted {
-            let _ = self.snapshots_wanted.send(member);
+            let _ = self.context.snapshots_wanted.send(member);
         }
         // As in etcd, this failpoint is hit even if there is nothing to save.
         failpoint::hit("raftBeforeSave");
@@ -447,7 +469,7 @@ impl RaftStage {
         }
         for (waiter, rejected) in actions.refused {
             let error = match rejected {
-                RequestRejected::TimedOut => self.shared.timeout(),
+                RequestRejected::TimedOut => self.context.observer.timeout(),
                 rejected => rejected.into(),
             };
             let _ = waiter.responder.send(Err(error));
@@ -479,7 +501,7 @@ impl RaftStage {
     /// Whether this is a read replica that has not heard from its leader for an election timeout. A
     /// learner never campaigns, so raft alone would never report the partition.
     fn is_cut_off(&self) -> bool {
-        let settings = &self.shared.settings;
+        let settings = &self.context.settings;
         settings.is_read_replica
             && self.silent_ticks > settings.election_ticks()
             && self.driver.core.is_learner()
@@ -497,7 +519,7 @@ impl RaftStage {
         if self.is_cut_off() {
             state.leader = 0;
         }
-        let status = &self.shared.raft_status;
+        let status = &self.context.observer.raft_status;
         let role = match state.role {
             etcd_core::raft::Role::Leader => Role::Leader,
             etcd_core::raft::Role::Candidate | etcd_core::raft::Role::PreCandidate => {
@@ -510,7 +532,7 @@ impl RaftStage {
         let led_term = if role == Role::Leader { state.term } else { 0 };
         if role == Role::Leader {
             let (settings, extra_ticks) =
-                (&self.shared.settings, self.driver.core.extra_lease_ticks());
+                (&self.context.settings, self.driver.core.extra_lease_ticks());
             let extension =
                 settings.election_timeout + settings.heartbeat_interval * extra_ticks as u32;
             status
@@ -526,7 +548,7 @@ impl RaftStage {
             if state.leader != 0 {
                 metrics.leader_changes.inc();
             }
-            let now = self.shared.clock.now_milliseconds();
+            let now = self.context.observer.clock.now_milliseconds();
             status.led_since.store(now.max(1), Ordering::Release);
             status.leader.store(state.leader, Ordering::Release);
             status.leader_changed.send_replace(state.leader);
@@ -535,7 +557,7 @@ impl RaftStage {
 
     fn publish_sole_leader(&self) {
         let is_sole = self.driver.core.is_sole_leader();
-        let status = &self.shared.raft_status;
+        let status = &self.context.observer.raft_status;
         status.sole_leader.store(is_sole, Ordering::Release);
     }
 
@@ -548,7 +570,7 @@ impl RaftStage {
         if let (None, Some(reason)) = (before, status.and_then(|it| it.rejected)) {
             tracing::warn!(%reason, "the witness does not vote for this member: waiting for the other one");
         }
-        *self.shared.raft_status.witness.lock() = status;
+        *self.context.observer.raft_status.witness.lock() = status;
     }
 
     fn log(&self, line: &LogLine) {
@@ -557,7 +579,9 @@ impl RaftStage {
                 let message_id = etcd_platform::logging::message_id::LEADER_CHANGED;
                 tracing::info!(target: "raft", message_id, "{}", line.text);
             }
-            (LineKind::LeadsAlone, _) => lines::fast_forwarding(&self.shared),
+            (LineKind::LeadsAlone, _) => {
+                lines::fast_forwarding(self.context.observer.id(), &self.context.settings)
+            }
             (LineKind::General, LineLevel::Info) => tracing::info!(target: "raft", "{}", line.text),
             (LineKind::General, LineLevel::Warning) => {
                 tracing::warn!(target: "raft", "{}", line.text)

@@ -13,9 +13,10 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crate::node::disk_space::DiskSpace;
-use crate::node::messages::WalTask;
-use crate::node::queue::Receiver;
-use crate::node::shared::Shared;
+use crate::node::host::Host;
+use crate::node::messages::{RaftInput, WalTask};
+use crate::node::observer::Observer;
+use crate::node::queue::{Receiver, Sender};
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
@@ -34,7 +35,11 @@ const SLOW_SYNC: Duration = Duration::from_secs(1);
 pub(crate) struct WalStage {
     pub(crate) wal: Wal,
     pub(crate) inputs: Receiver<WalTask>,
-    shared: Arc<Shared>,
+    observer: Arc<Observer>,
+    host: Arc<dyn Host>,
+    raft: Sender<RaftInput>,
+    disk_space: Arc<DiskSpace>,
+    wal_segments_max: usize,
     /// The writes that have been appended but not synced yet.
     group: Vec<Write>,
     /// The job that deletes old segments holds the strong reference while it runs.
@@ -53,11 +58,11 @@ impl PipelineStage for WalStage {
         if !self.group.is_empty() {
             return Ok(Next::Now);
         }
-        let status = &self.shared.wal_status;
+        let status = &self.observer.wal_status;
         status.write_started.store(0, Ordering::Release);
         status.rounds.fetch_add(1, Ordering::Relaxed);
         Ok(match (self.is_stopping, self.purge.strong_count()) {
-            (false, _) => Next::Input(Some(self.shared.clock.now() + IDLE_ROUND)),
+            (false, _) => Next::Input(Some(self.observer.clock.now() + IDLE_ROUND)),
             (true, 0) => Next::Stopped,
             // Whoever opens the log next must not find files that are about to disappear.
             (true, _) => Next::Retry,
@@ -70,11 +75,23 @@ impl PipelineStage for WalStage {
 }
 
 impl WalStage {
-    pub(crate) fn new(wal: Wal, inputs: Receiver<WalTask>, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(
+        wal: Wal,
+        inputs: Receiver<WalTask>,
+        observer: Arc<Observer>,
+        host: Arc<dyn Host>,
+        raft: Sender<RaftInput>,
+        disk_space: Arc<DiskSpace>,
+        wal_segments_max: usize,
+    ) -> Self {
         Self {
             wal,
             inputs,
-            shared,
+            observer,
+            host,
+            raft,
+            disk_space,
+            wal_segments_max,
             group: Vec::new(),
             purge: Weak::new(),
             is_stopping: false,
@@ -82,8 +99,8 @@ impl WalStage {
     }
 
     fn append(&mut self) -> Result<(), WalError> {
-        let started = self.shared.clock.now_milliseconds() + 1;
-        let status = &self.shared.wal_status;
+        let started = self.observer.clock.now_milliseconds() + 1;
+        let status = &self.observer.wal_status;
         status.write_started.store(started, Ordering::Release);
         let metrics = metrics::global();
         for _ in 0..GROUP_WRITES_MAX {
@@ -117,7 +134,7 @@ impl WalStage {
                     self.append_snapshot(index, term, &conf_state)?;
                     metrics.snap_fsync.observe_duration(began.elapsed());
                     self.wal.release_to(kept_behind);
-                    self.purge(self.shared.settings.wal_segments_max)?;
+                    self.purge(self.wal_segments_max)?;
                     metrics.snap_save.observe_duration(began.elapsed());
                 }
                 WalTask::Run(run) => run(&mut self.wal)?,
@@ -139,7 +156,7 @@ impl WalStage {
     ) -> Result<(), WalError> {
         let began = Instant::now();
         self.wal.append_snapshot(index, term, conf_state)?;
-        self.shared
+        self.observer
             .wal_status
             .syncs
             .push(None, began..Instant::now());
@@ -155,7 +172,7 @@ impl WalStage {
                 .observe_duration(began.elapsed());
         }
         self.sync()?;
-        let (status, mut group) = (&self.shared.wal_status, std::mem::take(&mut self.group));
+        let (status, mut group) = (&self.observer.wal_status, std::mem::take(&mut self.group));
         let first = group.iter().find_map(|write| write.entries.first());
         let entries = first.map(|first| first.index..=self.wal.last_index());
         status.syncs.push(entries, began..Instant::now());
@@ -165,15 +182,15 @@ impl WalStage {
             messages.append(&mut write.messages);
             status.persisted.store(write.number, Ordering::Release);
         }
-        self.shared.host.synced(group);
+        self.host.synced(group);
         // Send the messages directly: a detour through the raft stage would delay the leader's
         // clients.
         if !messages.is_empty() {
             failpoint::hit("raftBeforeFollowerSend");
-            self.shared.host.send(messages);
+            self.host.send(messages);
         }
-        if self.shared.raft_status.awaits_persisted.take() {
-            self.shared.wake_raft();
+        if self.observer.raft_status.awaits_persisted.take() {
+            self.raft.wake();
         }
         Ok(())
     }
@@ -184,7 +201,7 @@ impl WalStage {
         if self.purge.strong_count() > 0 {
             return Ok(());
         }
-        let Some(job) = purge_job(&self.wal, segments_max, &self.shared.disk_space)? else {
+        let Some(job) = purge_job(&self.wal, segments_max, &self.disk_space)? else {
             return Ok(());
         };
         let running = Arc::new(());
@@ -194,7 +211,7 @@ impl WalStage {
             drop(running);
         };
         // If spawning or deleting fails, the purge is retried after the next snapshot record.
-        if let Err(error) = self.shared.host.spawn("purge", Box::new(purge)) {
+        if let Err(error) = self.host.spawn("purge", Box::new(purge)) {
             tracing::warn!(%error, "failed to purge old WAL files");
         }
         Ok(())

@@ -1,15 +1,18 @@
 //! The I/O for a witness (ADR 46). The rules are in `etcd-witness`, and raft's side in `etcd-core`.
 
-mod changes;
+pub(super) mod changes;
 mod claim;
+mod command;
 pub(super) mod conditions;
 pub(super) mod health;
 mod location;
 mod object;
+pub(super) mod removal;
 pub(super) mod store;
 pub(crate) mod task;
 mod verdict;
 
-pub use changes::{WITNESS_PATH, WitnessCommand, WitnessState};
+pub use changes::{Witness, WitnessState};
 pub use claim::CLAIM_INTERVAL;
+pub use command::{WITNESS_PATH, WitnessCommand};
 pub use object::{witness_record_name, witness_test_name};

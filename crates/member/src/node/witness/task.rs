@@ -21,9 +21,11 @@ use super::claim::{CLAIM_INTERVAL, Claim};
 use super::health::{ClaimError, WitnessHealth};
 use super::object::{REVOKED, WitnessObject};
 use super::verdict;
+use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
-use crate::node::queue::SendError;
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::settings::Settings;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::types::MemberId;
 use etcd_core::raft::WitnessRequest;
 use etcd_witness::{Record, StoreRequest, StoreResponse};
@@ -35,58 +37,168 @@ const SWAP_RETEST: Duration = Duration::from_secs(5);
 /// Delay while the raft thread's inbox is full, or the witness's entry is being applied.
 const PAUSE: Duration = Duration::from_millis(5);
 
-pub(crate) async fn run(
-    shared: Arc<Shared>,
-    health: watch::Sender<WitnessHealth>,
-    mut requests: mpsc::UnboundedReceiver<WitnessRequest>,
-) {
-    let mut next = requests.recv().await;
-    while let Some(first) = next {
-        let id = first.witness;
-        let Some(url) = location_of(&shared, id).await else {
-            respond(&shared, id, StoreResponse::Unknown).await;
-            next = requests.recv().await;
-            continue;
-        };
-        health.send_replace(WitnessHealth {
-            id,
-            ..WitnessHealth::default()
-        });
-        let object = WitnessObject::new(&shared.settings, &shared.identity, id, &url);
-        next = tokio::select! {
-            other = serve(&shared, object.clone(), &health, first, &mut requests) => other,
-            () = keep_claim(&shared, &object, &health) => requests.recv().await,
-        };
-    }
+pub(crate) struct WitnessTask {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) health: watch::Sender<WitnessHealth>,
 }
 
-/// Raft learns of a witness just before it is published. `None`: it has been removed.
-async fn location_of(shared: &Shared, id: u64) -> Option<String> {
-    loop {
-        let membership = shared.view().membership.clone();
-        match membership.witness() {
-            Some(witness) if witness.id == id => return witness.peer_urls.first().cloned(),
-            _ if membership.is_removed(MemberId(id)) => return None,
-            _ => sleep(PAUSE).await,
+impl WitnessTask {
+    pub(crate) async fn run(self, mut requests: mpsc::UnboundedReceiver<WitnessRequest>) {
+        let mut next = requests.recv().await;
+        while let Some(first) = next {
+            let id = first.witness;
+            let Some(url) = self.location_of(id).await else {
+                self.respond(id, StoreResponse::Unknown).await;
+                next = requests.recv().await;
+                continue;
+            };
+            self.health.send_replace(WitnessHealth {
+                id,
+                ..WitnessHealth::default()
+            });
+            let object = WitnessObject::new(&self.settings, &self.observer.identity, id, &url);
+            next = tokio::select! {
+                other = self.serve(object.clone(), first, &mut requests) => other,
+                () = self.keep_claim(&object) => requests.recv().await,
+            };
         }
     }
-}
 
-/// Returns the first request for another witness.
-async fn serve(
-    shared: &Shared,
-    mut object: WitnessObject,
-    health: &watch::Sender<WitnessHealth>,
-    first: WitnessRequest,
-    requests: &mut mpsc::UnboundedReceiver<WitnessRequest>,
-) -> Option<WitnessRequest> {
-    let mut next = first;
-    while next.witness == first.witness {
-        let response = execute(&mut object, health, next.request).await;
-        respond(shared, next.witness, response).await;
-        next = requests.recv().await?;
+    /// Raft learns of a witness just before it is published. `None`: it has been removed.
+    async fn location_of(&self, id: u64) -> Option<String> {
+        loop {
+            let membership = self.observer.view().membership.clone();
+            match membership.witness() {
+                Some(witness) if witness.id == id => return witness.peer_urls.first().cloned(),
+                _ if membership.is_removed(MemberId(id)) => return None,
+                _ => sleep(PAUSE).await,
+            }
+        }
     }
-    Some(next)
+
+    /// Returns the first request for another witness.
+    async fn serve(
+        &self,
+        mut object: WitnessObject,
+        first: WitnessRequest,
+        requests: &mut mpsc::UnboundedReceiver<WitnessRequest>,
+    ) -> Option<WitnessRequest> {
+        let health = &self.health;
+        let mut next = first;
+        while next.witness == first.witness {
+            let response = execute(&mut object, health, next.request).await;
+            self.respond(next.witness, response).await;
+            next = requests.recv().await?;
+        }
+        Some(next)
+    }
+
+    /// Returns when the witness has been removed.
+    async fn keep_claim(&self, object: &WitnessObject) {
+        let health = &self.health;
+        let id = health.borrow().id;
+        let recalling = async {
+            // A test that has ended meanwhile knows better.
+            while health.borrow().test.is_none() {
+                match verdict::recall(&self.observer, &self.settings.member_dir, object).await {
+                    Ok(verdict) => update(health, |it| {
+                        it.test.get_or_insert(verdict.map_or(Ok(()), Err));
+                    }),
+                    Err(error) => {
+                        update(health, |it| it.read = Some(Err(error)));
+                        sleep(CLAIM_RETRY).await;
+                    }
+                }
+            }
+            std::future::pending().await
+        };
+        let renewing = async {
+            loop {
+                match self.renew(object).await {
+                    Ok(serial) => {
+                        let is_failing =
+                            |it: &WitnessHealth| it.of(id).is_some_and(|it| it.is_err());
+                        let was_failing = is_failing(&health.borrow());
+                        sleep(CLAIM_RETRY).await;
+                        let mut changes = health.subscribe();
+                        // After a rollback of the bucket, a fenced member waits until this one finds
+                        // its own claim lost too.
+                        let is_due = |it: &WitnessHealth| {
+                            it.serial > serial || is_failing(it) && !was_failing
+                        };
+                        let _ =
+                            timeout(CLAIM_INTERVAL - CLAIM_RETRY, changes.wait_for(is_due)).await;
+                    }
+                    Err(delay) => sleep(delay).await,
+                }
+            }
+        };
+        let removal = async {
+            while self
+                .observer
+                .view()
+                .membership
+                .witness()
+                .is_some_and(|it| it.id == id)
+            {
+                sleep(CLAIM_RETRY).await;
+            }
+        };
+        tokio::select! {
+            () = recalling => {}
+            () = renewing => {}
+            () = removal => {}
+        }
+    }
+
+    /// Returns the serial number in the new token, or the delay until the next attempt.
+    async fn renew(&self, object: &WitnessObject) -> Result<u64, Duration> {
+        let health = &self.health;
+        let own = self.observer.id();
+        let membership = self.observer.view().membership.clone();
+        let claim_of = |member| Claim::new(&self.settings, member, object);
+        let others = membership
+            .voters()
+            .map(|it| MemberId(it.id))
+            .filter(|it| *it != own);
+        let others = Vec::from_iter(others.map(claim_of));
+        let claim = claim_of(own);
+        let (verified, serials) = tokio::join!(
+            claim.verify(),
+            try_join_all(others.iter().map(Claim::serial))
+        );
+        let renewed = match verified.and_then(|it| Ok((it, serials?))) {
+            Ok((verified, serials)) => {
+                let serial = serials
+                    .into_iter()
+                    .fold(verified.serial().max(health.borrow().serial), u64::max);
+                update(health, |it| (it.claim, it.serial) = (Some(Ok(())), serial));
+                claim.renew(verified, serial).await
+            }
+            Err(error @ ClaimError::Lost(..)) => {
+                update(health, |it| it.claim = Some(Err(error)));
+                return Err(LOST_CLAIM_RETRY);
+            }
+            Err(_) if health.borrow().lost_claim().is_some() => return Err(LOST_CLAIM_RETRY),
+            Err(error) if health.borrow().claim != Some(Ok(())) => {
+                update(health, |it| it.claim = Some(Err(error)));
+                return Err(CLAIM_RETRY);
+            }
+            Err(ClaimError::Unavailable(text)) => Err(text),
+        };
+        update(health, |it| it.write = Some(renewed.clone().map(drop)));
+        renewed.map_err(|_| CLAIM_RETRY)
+    }
+
+    async fn respond(&self, id: u64, response: StoreResponse) {
+        while let Err(NodeError::TooManyRequests) =
+            self.proposals.send(RaftInput::Witness(id, response))
+        {
+            sleep(PAUSE).await;
+        }
+    }
 }
 
 async fn execute(
@@ -139,103 +251,6 @@ async fn execute_once(
     outcome.ok().flatten()
 }
 
-/// Returns when the witness has been removed.
-async fn keep_claim(
-    shared: &Shared,
-    object: &WitnessObject,
-    health: &watch::Sender<WitnessHealth>,
-) {
-    let id = health.borrow().id;
-    let recalling = async {
-        // A test that has ended meanwhile knows better.
-        while health.borrow().test.is_none() {
-            match verdict::recall(shared, object).await {
-                Ok(verdict) => update(health, |it| {
-                    it.test.get_or_insert(verdict.map_or(Ok(()), Err));
-                }),
-                Err(error) => {
-                    update(health, |it| it.read = Some(Err(error)));
-                    sleep(CLAIM_RETRY).await;
-                }
-            }
-        }
-        std::future::pending().await
-    };
-    let renewing = async {
-        loop {
-            match renew(shared, object, health).await {
-                Ok(serial) => {
-                    let is_failing = |it: &WitnessHealth| it.of(id).is_some_and(|it| it.is_err());
-                    let was_failing = is_failing(&health.borrow());
-                    sleep(CLAIM_RETRY).await;
-                    let mut changes = health.subscribe();
-                    // After a rollback of the bucket, a fenced member waits until this one finds
-                    // its own claim lost too.
-                    let is_due =
-                        |it: &WitnessHealth| it.serial > serial || is_failing(it) && !was_failing;
-                    let _ = timeout(CLAIM_INTERVAL - CLAIM_RETRY, changes.wait_for(is_due)).await;
-                }
-                Err(delay) => sleep(delay).await,
-            }
-        }
-    };
-    let removal = async {
-        while shared
-            .view()
-            .membership
-            .witness()
-            .is_some_and(|it| it.id == id)
-        {
-            sleep(CLAIM_RETRY).await;
-        }
-    };
-    tokio::select! {
-        () = recalling => {}
-        () = renewing => {}
-        () = removal => {}
-    }
-}
-
-/// Returns the serial number in the new token, or the delay until the next attempt.
-async fn renew(
-    shared: &Shared,
-    object: &WitnessObject,
-    health: &watch::Sender<WitnessHealth>,
-) -> Result<u64, Duration> {
-    let (own, membership) = (shared.identity.member_id, shared.view().membership.clone());
-    let claim_of = |member| Claim::new(&shared.settings, member, object);
-    let others = membership
-        .voters()
-        .map(|it| MemberId(it.id))
-        .filter(|it| *it != own);
-    let (claim, others) = (claim_of(own), others.map(claim_of).collect::<Vec<_>>());
-    let (verified, serials) = tokio::join!(
-        claim.verify(),
-        try_join_all(others.iter().map(Claim::serial))
-    );
-    let renewed = match verified.and_then(|it| Ok((it, serials?))) {
-        Ok((verified, serials)) => {
-            let serial = serials
-                .into_iter()
-                .fold(verified.serial().max(health.borrow().serial), u64::max);
-            update(health, |it| (it.claim, it.serial) = (Some(Ok(())), serial));
-            claim.renew(verified, serial).await
-        }
-        Err(error @ ClaimError::Lost(..)) => {
-            update(health, |it| it.claim = Some(Err(error)));
-            return Err(LOST_CLAIM_RETRY);
-        }
-        Err(_) if health.borrow().lost_claim().is_some() => return Err(LOST_CLAIM_RETRY),
-        Err(error) if health.borrow().claim != Some(Ok(())) => {
-            update(health, |it| it.claim = Some(Err(error)));
-            return Err(CLAIM_RETRY);
-        }
-        Err(ClaimError::Unavailable(text)) => Err(text),
-    };
-    update(health, |it| it.write = Some(renewed.clone().map(drop)));
-    renewed.map_err(|_| CLAIM_RETRY)
-}
-
 /// Logs each change of the condition.
 pub(super) fn update(
     health: &watch::Sender<WitnessHealth>,
@@ -256,10 +271,4 @@ pub(super) fn update(
             None => {}
         }
     });
-}
-
-async fn respond(shared: &Shared, id: u64, response: StoreResponse) {
-    while let Err(SendError::Full(_)) = shared.raft.try_send(RaftInput::Witness(id, response)) {
-        sleep(PAUSE).await;
-    }
 }

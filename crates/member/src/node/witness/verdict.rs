@@ -1,23 +1,28 @@
 //! Keeps the verdict of a failed test on the member's own disk, because an unfit store may lose it.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::conditions;
 use super::object::{WitnessObject, witness_test_name};
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
 use etcd_base::disk::{Disk, RealDisk, read_file, replace_file};
 use etcd_base::types::MemberId;
 use futures_util::future::try_join_all;
 
-fn path(shared: &Shared, witness: u64) -> PathBuf {
+fn path(member_dir: &Path, witness: u64) -> PathBuf {
     let name = format!("witness-{witness:x}.unfit");
-    shared.settings.member_dir.join(name)
+    member_dir.join(name)
 }
 
 /// `None`: the store has passed.
-pub(super) async fn save(shared: &Shared, witness: u64, verdict: Option<String>) -> io::Result<()> {
-    let (path, directory) = (path(shared, witness), shared.settings.member_dir.clone());
+pub(super) async fn save(
+    member_dir: &Path,
+    witness: u64,
+    verdict: Option<String>,
+) -> io::Result<()> {
+    let path = path(member_dir, witness);
+    let directory = member_dir.to_owned();
     let saved = tokio::task::spawn_blocking(move || match verdict {
         Some(verdict) => replace_file(&RealDisk, &path, verdict.as_bytes()),
         None if !path.exists() => Ok(()),
@@ -28,17 +33,18 @@ pub(super) async fn save(shared: &Shared, witness: u64, verdict: Option<String>)
 
 /// The verdict on this member's disk, or else one that either member has recorded in the store.
 pub(super) async fn recall(
-    shared: &Shared,
+    observer: &Observer,
+    member_dir: &Path,
     object: &WitnessObject,
 ) -> Result<Option<String>, String> {
-    let path = path(shared, object.id);
+    let path = path(member_dir, object.id);
     let saved = read_file(&RealDisk, &path);
     if let Some(saved) = saved.map_err(|error| format!("read {}: {error}", path.display()))? {
         return Ok(Some(String::from_utf8_lossy(&saved).into_owned()));
     }
-    let membership = shared.view().membership.clone();
+    let membership = observer.view().membership.clone();
     let recorded = membership.voters().map(|member| async {
-        let name = witness_test_name(shared.identity.cluster_id, MemberId(member.id));
+        let name = witness_test_name(observer.identity.cluster_id, MemberId(member.id));
         conditions::recorded_failure(&object.location, &name, &object.name).await
     });
     Ok(try_join_all(recorded).await?.into_iter().flatten().next())

@@ -5,7 +5,7 @@ use futures_util::future::Either;
 
 use super::admission::Permit;
 use crate::node::error::NodeError;
-use crate::node::handle::NodeHandle;
+use crate::node::handle::Node;
 use etcd_accounting::{
     CALL_BYTES, CallStage, Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX,
 };
@@ -28,10 +28,10 @@ const CHECKS_PER_KEY: u64 = 16;
 const PREFETCHED_BYTES_MAX: u64 = 4 << 20;
 const PREFETCH_BYTES_MIN: u64 = 4 << 10;
 
-impl NodeHandle {
+impl Node {
     /// The estimated work of applying a command, in keys visited.
     pub fn write_work(&self, caller: &Caller, command: &Command) -> u64 {
-        let view = self.shared.published.load();
+        let view = self.observer.published.load();
         view.work(command) + self.lease_work(&view, caller, command)
     }
 
@@ -43,7 +43,7 @@ impl NodeHandle {
         {
             return 0;
         }
-        let zones = self.shared.lease_zones.read();
+        let zones = self.lease_state.zones.read();
         let keys = zones.as_ref().map_or(0, |zones| match command {
             Command::Put(put) => zones.keys(LeaseId(put.lease)),
             Command::Txn(txn) => {
@@ -58,7 +58,7 @@ impl NodeHandle {
     /// are prefetched before the proposal, so that the apply thread does not stall other writes.
     /// Range reads are deferred instead.
     fn cold_records(&self, caller: &Caller, command: &Command) -> Vec<Revision> {
-        let (values, mut needed) = (&self.shared.values, Vec::new());
+        let (values, mut needed) = (&self.values, Vec::new());
         match command {
             Command::Put(put) if reads_previous(put) => needed.push(KeyRange::new(&put.key, &[])),
             Command::Txn(txn) if values.is_cold() => {
@@ -69,7 +69,7 @@ impl NodeHandle {
         if needed.is_empty() || !self.defers_cold_reads() {
             return Vec::new();
         }
-        let view = self.shared.published.load();
+        let view = self.observer.published.load();
         if check_keys(&view.auth, caller, command).is_err() {
             return Vec::new();
         }
@@ -86,7 +86,7 @@ impl NodeHandle {
 
     /// Whether reads of records that are not in memory should be left to the read pool.
     pub fn defers_cold_reads(&self) -> bool {
-        self.shared.defers_cold_reads()
+        self.read_pool.takes_cold_reads(&self.values)
     }
 
     /// Admits a cheap write that does not have to wait.
@@ -100,7 +100,7 @@ impl NodeHandle {
         if meter.has_waiting_writes() || !self.cold_records(caller, command).is_empty() {
             return None;
         }
-        self.shared.admission.try_acquire(meter, work)
+        self.admission.try_acquire(meter, work)
     }
 
     /// Waits for the connection's earlier writes of the same keys, and for the client's turn. Later
@@ -120,17 +120,17 @@ impl NodeHandle {
             .transpose()?;
         let cold = self.cold_records(caller, command);
         if !cold.is_empty() {
-            let values = self.shared.values.clone();
+            let values = self.values.clone();
             // Errors of the prefetch are ignored: the apply thread repeats the read and handles
             // them.
             let read = move |_: &dyn Fn() -> bool| drop(values.records(&cold, true));
             self.begin_range(meter).step(read).await?;
         }
-        let (shared, timeout) = (&self.shared, self.shared.settings.request_timeout());
+        let timeout = self.observer.request_timeout;
         let permit = async {
             if let Some(ordered) = ordered.as_ref().filter(|ordered| ordered.is_blocked()) {
                 // An earlier write may be waiting for memory.
-                let timeout = if shared.raft_status.leader() == 0 {
+                let timeout = if self.observer.raft_status.leader() == 0 {
                     timeout
                 } else {
                     MEMORY_TIMEOUT
@@ -142,11 +142,10 @@ impl NodeHandle {
                     return None;
                 }
             }
-            match shared.admission.try_acquire(meter, work) {
+            match self.admission.try_acquire(meter, work) {
                 Some(permit) => Some(permit),
                 None => {
-                    shared
-                        .admission
+                    self.admission
                         .acquire(meter, meter.tenant(), work, timeout)
                         .await
                 }
@@ -154,20 +153,20 @@ impl NodeHandle {
         };
         let permit = permit
             .await
-            .ok_or_else(|| match shared.raft_status.leader() {
+            .ok_or_else(|| match self.observer.raft_status.leader() {
                 // Without a leader the queue stalls whatever the client's load, so report a
                 // timeout.
-                0 => shared.timeout(),
+                0 => self.observer.timeout(),
                 _ => meter.rejected(Limit::Writes).into(),
             })?;
         // Without a leader, a permit only means that an earlier write has timed out.
-        if shared.raft_status.leader() != 0 {
+        if self.observer.raft_status.leader() != 0 {
             meter.served();
         }
         Ok((permit, ordered))
     }
 
-    /// Like [`NodeHandle::propose`], for a client's write, which is first checked against the
+    /// Like [`Node::propose`], for a client's write, which is first checked against the
     /// quotas of prefixes.
     pub fn propose_admitted(
         &self,
@@ -207,7 +206,7 @@ impl NodeHandle {
         if needed.is_empty() {
             return Ok(());
         }
-        let view = self.shared.published.load();
+        let view = self.observer.published.load();
         if view.membership.members().count() > 1 {
             return Ok(());
         }
@@ -236,7 +235,7 @@ impl NodeHandle {
         caller: &mut Caller,
         command: &mut Command,
     ) -> Result<Option<Box<Exceeded>>, NodeError> {
-        let published = &self.shared.published;
+        let published = &self.observer.published;
         if published.load().quotas.is_none() {
             return Ok(None);
         }
@@ -259,7 +258,7 @@ impl NodeHandle {
             }
         }
         let reserved = {
-            let mut ledger = self.shared.admission.ledger.lock();
+            let mut ledger = self.admission.ledger.lock();
             // Loaded with the lock held, so that it includes every write whose charges were
             // released.
             let view = published.load();

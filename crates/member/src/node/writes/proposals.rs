@@ -9,24 +9,47 @@ use tokio::sync::oneshot;
 use super::admission::Permit;
 use super::proposal_meter::ProposalMeter;
 use super::proposal_trace::{ProposalTrace, Stages};
+use super::request_id::RequestIds;
 use crate::node::error::NodeError;
 use crate::node::messages::{RaftInput, Waiter};
-use crate::node::shared::Shared;
+use crate::node::observer::Observer;
+use crate::node::queue::Sender;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::{AlarmRequest, AlarmType};
-use etcd_base::types::MemberId;
+use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::auth::Caller;
+use etcd_core::lease::checkpoint_request;
 use etcd_core::machine::{APPLY_LEVEL, ApplyError, Command, KeySpaceError, Request, Response};
 use etcd_core::raft::{CoreStatus, Proposal};
 use etcd_platform::metrics;
 use etcd_platform::traces::Waiting;
 
-#[derive(Clone)]
 pub(crate) struct Proposals {
-    pub(crate) shared: Arc<Shared>,
+    observer: Arc<Observer>,
+    raft: Sender<RaftInput>,
+    request_ids: RequestIds,
+    request_bytes_max: usize,
 }
 
 impl Proposals {
+    pub(crate) fn new(
+        observer: Arc<Observer>,
+        raft: Sender<RaftInput>,
+        request_ids: RequestIds,
+        request_bytes_max: usize,
+    ) -> Self {
+        Self {
+            observer,
+            raft,
+            request_ids,
+            request_bytes_max,
+        }
+    }
+
+    pub(crate) fn next_request_id(&self) -> u64 {
+        self.request_ids.next()
+    }
+
     /// Proposes a command as the member itself, without admission control. If `term` is given, the
     /// member must be the leader of that term.
     pub(crate) fn propose(
@@ -70,8 +93,8 @@ impl Proposals {
         stages: Option<Stages>,
         permit: Option<Box<Permit>>,
     ) -> Result<oneshot::Receiver<Result<Response, NodeError>>, NodeError> {
-        let id = self.shared.request_ids.next();
-        let view = self.shared.published.load();
+        let id = self.request_ids.next();
+        let view = self.observer.published.load();
         let mut header = caller.into_header(id, &view.auth);
         header.time_milliseconds = Timestamp::now().as_millisecond().unsigned_abs();
         let mut request = Request { header, command };
@@ -85,7 +108,7 @@ impl Proposals {
             return Err(ApplyError::Mvcc(KeySpaceError::KeyNotFound).into());
         }
         let data = request.to_data();
-        let bytes_max = self.shared.settings.request_bytes_max;
+        let bytes_max = self.request_bytes_max;
         if data.len() > bytes_max.saturating_add(request.extension_bytes())
             || !request.is_storable()
         {
@@ -108,7 +131,7 @@ impl Proposals {
 
     /// Waits until the view includes every write acknowledged before this call.
     pub(crate) async fn read_index(&self) -> Result<(), NodeError> {
-        if self.shared.raft_status.is_sole_leader() {
+        if self.observer.raft_status.is_sole_leader() {
             Ok(())
         } else {
             self.read_index_from_raft().await
@@ -138,39 +161,6 @@ impl Proposals {
         response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
-    /// Raises a NOSPACE alarm for this member. A learner keeps applying instead: it must not stop
-    /// the voters.
-    pub(crate) async fn raise_no_space(&self) {
-        if !self.shared.is_voter() {
-            return;
-        }
-        // Log and raise it only for the first rejected call.
-        if !self.shared.view().alarms.is_raised(AlarmType::Nospace) {
-            tracing::warn!(
-                message_id = etcd_platform::logging::message_id::QUOTA_EXCEEDED,
-                "quota-size-bytes" = self.shared.settings.quota_bytes.unwrap_or_default(),
-                "message exceeded backend quota; raising alarm"
-            );
-        }
-        self.activate_no_space().await;
-    }
-
-    /// Activates NOSPACE and records that the member, not an operator, raised it, so that the alarm
-    /// can be cleared when space is available again.
-    pub(crate) async fn activate_no_space(&self) {
-        let (own, repairs) = (self.shared.identity.member_id, &self.shared.repairs);
-        // Hold the lock until the entry is applied, so that an alarm that is not active yet is not
-        // mistaken for a cleared one.
-        let _raising = repairs.raising_alarm.read().await;
-        repairs.update(|state| state.has_raised_no_alarm = false);
-        if repairs.needs_saving() {
-            let repairs = repairs.clone();
-            let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
-        }
-        self.set_alarm(AlarmAction::Activate, AlarmType::Nospace, own)
-            .await;
-    }
-
     pub(crate) async fn set_alarm(&self, action: AlarmAction, alarm: AlarmType, member: MemberId) {
         let set = Command::Alarm(AlarmRequest {
             action: action as i32,
@@ -182,6 +172,19 @@ impl Proposals {
         }
     }
 
+    /// Records the remaining seconds of leases in the log; 0: the full TTL. Only the leader of
+    /// `term` may.
+    pub(crate) fn propose_lease_checkpoint(
+        &self,
+        term: u64,
+        remaining: &[(LeaseId, i64)],
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        self.propose(
+            Some(term),
+            Command::LeaseCheckpoint(checkpoint_request(remaining)),
+        )
+    }
+
     /// The state of raft; on the leader with the progress of all members.
     pub(crate) async fn replication(&self) -> Result<CoreStatus, NodeError> {
         let (responder, response) = oneshot::channel();
@@ -190,6 +193,6 @@ impl Proposals {
     }
 
     pub(crate) fn send(&self, input: RaftInput) -> Result<(), NodeError> {
-        self.shared.raft.try_send(input).map_err(NodeError::from)
+        self.raft.try_send(input).map_err(NodeError::from)
     }
 }

@@ -9,22 +9,29 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 
-use super::compaction::Compactions;
+use super::compaction::{CompactionContext, Compactions};
 use super::meter::ApplyMeter;
 use super::zones;
+use crate::node::clock::Timed;
+use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
+use crate::node::host::{Host, Limits};
+use crate::node::lease_state::LeaseState;
 use crate::node::messages::{
-    AfterCheckpoint, ApplyInput, CheckpointTask, Committed, Responses, Waiter,
+    AfterCheckpoint, ApplyInput, CheckpointTask, Committed, RaftInput, Responses, Waiter,
 };
+use crate::node::observer::Observer;
 use crate::node::queue::Sender;
-use crate::node::shared::Shared;
-use crate::node::writes::admission::{Permit, SLOW_WORK_MIN};
-use etcd_accounting::{CallStage, Meter};
+use crate::node::reads::read_pool::ReadPool;
+use crate::node::v2_keys::ReceivedV2Keys;
+use crate::node::watch::inbox::Inbox;
+use crate::node::writes::admission::{Admission, Permit, SLOW_WORK_MIN};
+use etcd_accounting::{CallStage, Clients, Meter};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::LeaseId;
-use etcd_core::auth::Auth;
+use etcd_core::auth::{Auth, Tokens};
 use etcd_core::lease::Expiry;
 use etcd_core::machine::{
     Applied, ApplyError, Command, Effect, Fatal, KeySpaceError, Machine, Published, Request,
@@ -33,7 +40,7 @@ use etcd_core::machine::{
 use etcd_core::mvcc::ColdReads;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
-use etcd_storage::store::Change;
+use etcd_storage::store::{Change, Values};
 
 // These three grow with the database: see `CheckpointStatus::scale`.
 
@@ -45,24 +52,39 @@ const CHECKPOINT_BYTES_MAX: usize = 4 << 20;
 /// Maximum time until applied entries are checkpointed.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Where the results of entries go.
-pub(crate) struct Outputs {
-    pub(crate) effects: mpsc::UnboundedSender<Effect>,
-    pub(crate) responses: mpsc::UnboundedSender<Responses>,
+/// What the stage keeps up to date, and where the results of entries go.
+pub(crate) struct ApplyContext {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) raft: Sender<RaftInput>,
     /// The stage's own queue.
     pub(crate) apply: Sender<ApplyInput>,
+    pub(crate) effects: mpsc::UnboundedSender<Effect>,
+    pub(crate) responses: mpsc::UnboundedSender<Responses>,
+    pub(crate) watches: Arc<Inbox>,
+    pub(crate) lease_state: Arc<LeaseState>,
+    pub(crate) tokens: Arc<Timed<Tokens>>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) v2_keys: Arc<ReceivedV2Keys>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) values: Arc<Values>,
+    pub(crate) read_pool: Arc<ReadPool>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) limits: Limits,
+    /// Number of entries between snapshot records in the log.
+    pub(crate) snapshot_entries: u64,
+    pub(crate) warning_apply_duration: Duration,
 }
 
 pub(crate) struct Applier {
     pub(crate) machine: Machine,
-    pub(super) outputs: Arc<Outputs>,
     /// Effects to be sent once the published state shows them.
     unpublished_effects: Vec<Effect>,
-    shared: Arc<Shared>,
+    context: Arc<ApplyContext>,
     pub(super) compactions: Compactions,
     checkpoint: CheckpointDue,
     meter: ApplyMeter,
-    /// The users and roles from which `Shared::lease_zones` was computed.
+    /// The users and roles from which [`LeaseState::zones`] was computed.
     auth: Arc<Auth>,
 }
 
@@ -109,19 +131,24 @@ impl Applier {
     pub(super) fn new(
         state: State,
         snapshot_index: u64,
-        outputs: Arc<Outputs>,
-        shared: Arc<Shared>,
+        context: Arc<ApplyContext>,
     ) -> Result<Self, Fatal> {
-        let (machine, former_auth) = (state.machine, shared.published.load().auth.clone());
+        let (machine, former_auth) = (
+            state.machine,
+            context.observer.published.load().auth.clone(),
+        );
         // Built before the locks are taken, since keep-alives need them.
         let (leases, zones) = (Expiry::of(machine.leases()), zones::lease_zones(&machine));
-        shared.leases.with(|known, _| *known = leases);
-        *shared.lease_zones.write() = zones;
-        shared.clients.forget_leases();
-        shared
+        context
+            .lease_state
+            .deadlines
+            .with(|known, _| *known = leases);
+        *context.lease_state.zones.write() = zones;
+        context.clients.forget_leases();
+        context
             .tokens
             .with(|tokens, _| tokens.skip(&former_auth, machine.auth()));
-        shared.host.set_members(&machine.publish().membership);
+        context.host.set_members(&machine.publish().membership);
         let mut this = Self {
             auth: if is_planted(Fault::StaleLeaseZones) {
                 former_auth
@@ -131,14 +158,19 @@ impl Applier {
             checkpoint: CheckpointDue::new(
                 machine.applied_index(),
                 snapshot_index,
-                shared.clock.now(),
+                context.observer.clock.now(),
             ),
             machine,
             unpublished_effects: Vec::new(),
-            compactions: Compactions::new(outputs.apply.clone(), shared.clone()),
-            meter: ApplyMeter::new(shared.settings.warning_apply_duration),
-            outputs,
-            shared,
+            compactions: Compactions::new(CompactionContext {
+                observer: context.observer.clone(),
+                host: context.host.clone(),
+                admission: context.admission.clone(),
+                apply: context.apply.clone(),
+                prune_keys: context.limits.prune_keys,
+            }),
+            meter: ApplyMeter::new(context.warning_apply_duration),
+            context,
         };
         if let Some(revision) = state.unfinished_compaction {
             tracing::info!(
@@ -161,7 +193,7 @@ impl Applier {
         metrics::global()
             .checkpoint_lag_bytes
             .add(-(self.checkpoint.bytes as i64));
-        self.shared.disk_space.written(self.checkpoint.disk_bytes);
+        self.context.disk_space.written(self.checkpoint.disk_bytes);
         let mut then = std::mem::take(&mut self.checkpoint.then);
         then.retain(|then| !matches!(then, AfterCheckpoint::Sweep(_)));
         then
@@ -174,14 +206,17 @@ impl Applier {
 
     pub(super) fn apply_batch(&mut self, entries: Committed) -> Result<(), Fatal> {
         let mut batch = Batch::default();
-        let defers_cold_reads = self.shared.defers_cold_reads();
+        let defers_cold_reads = self
+            .context
+            .read_pool
+            .takes_cold_reads(&self.context.values);
         batch.responses.reserve(entries.len());
         for (entry, waiter) in entries {
             // Even the proposer decodes the request from the entry, so that all members apply the
             // same request.
             let request = Request::of_entry(&entry);
             if request.is_none() {
-                self.shared.v2_keys.follow_entry(&entry);
+                self.context.v2_keys.follow_entry(&entry);
             }
             let is_expensive = request
                 .as_ref()
@@ -189,7 +224,8 @@ impl Applier {
             if is_expensive {
                 // Earlier entries are acknowledged first.
                 self.finish(std::mem::take(&mut batch))?;
-                self.shared
+                self.context
+                    .observer
                     .published
                     .is_at_expensive_entry
                     .store(true, Ordering::Relaxed);
@@ -201,13 +237,18 @@ impl Applier {
             });
             self.apply_entry(&entry, request, waiter, &mut batch)?;
             if is_expensive {
-                self.shared
+                self.context
+                    .observer
                     .published
                     .is_at_expensive_entry
                     .store(false, Ordering::Relaxed);
                 // Report progress now, because a batch of expensive entries may outlast the
                 // watchdog's timeout.
-                self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
+                self.context
+                    .observer
+                    .published
+                    .rounds
+                    .fetch_add(1, Ordering::Relaxed);
             }
         }
         self.finish(batch)
@@ -220,7 +261,9 @@ impl Applier {
                 .leases()
                 .get(LeaseId(revoke.id))
                 .map_or(0, |lease| lease.keys.len() as u64),
-            Command::Txn(_) | Command::DeleteRange(_) => self.shared.published.load().work(command),
+            Command::Txn(_) | Command::DeleteRange(_) => {
+                self.context.observer.published.load().work(command)
+            }
             _ => 0,
         }
     }
@@ -237,7 +280,7 @@ impl Applier {
             None => (None, None, None),
         };
         if let Some(stages) = &stages {
-            stages.applying(entry.index, &self.shared.wal_status.syncs);
+            stages.applying(entry.index, &self.context.observer.wal_status.syncs);
         }
         batch.log_bytes += entry.data.len();
         if request.is_some() {
@@ -250,12 +293,12 @@ impl Applier {
             .as_ref()
             .is_some_and(|request| is_physical(&request.command));
         let applied = self.machine.apply(entry, request)?;
-        self.shared
+        self.context
             .host
             .applied(entry, &applied, self.machine.revision());
         let took = measured.map(|measured| self.meter.end(&measured, entry, &applied.result));
         zones::follow(
-            &self.shared.lease_zones,
+            &self.context.lease_state.zones,
             &mut self.auth,
             &self.machine,
             &applied,
@@ -276,7 +319,7 @@ impl Applier {
         batch.changes.extend(applied.changes);
         if let Some(responder) = responder {
             if let Ok(Response::Deferred(deferred)) = &applied.result {
-                self.shared.read_pool.needs.add_deferred(deferred);
+                self.context.read_pool.needs.add_deferred(deferred);
             }
             let waits = is_physical && is_compacted(&applied.result);
             let response = applied.result.map_err(NodeError::from);
@@ -299,7 +342,7 @@ impl Applier {
         let changes = batch.changes.iter().flat_map(|changes| changes.iter());
         let disk_bytes = changes.map(Change::disk_bytes).sum();
         self.checkpoint.disk_bytes += disk_bytes;
-        self.shared.disk_space.applied(disk_bytes);
+        self.context.disk_space.applied(disk_bytes);
         failpoint::hit("beforeWritebackBuf");
         self.publish(batch.changes)?;
         failpoint::hit("afterWritebackBuf");
@@ -315,7 +358,7 @@ impl Applier {
         }
         if !batch.responses.is_empty() {
             // During shutdown, the receiver may be gone.
-            let _ = self.outputs.responses.send(batch.responses);
+            let _ = self.context.responses.send(batch.responses);
         }
         Ok(())
     }
@@ -331,11 +374,15 @@ impl Applier {
         let Some(effect) = &applied.effect else {
             return;
         };
-        let led_term = self.shared.raft_status.led_term();
-        let extension = self.shared.raft_status.lease_extension_milliseconds();
+        let led_term = self.context.observer.raft_status.led_term();
+        let extension = self
+            .context
+            .observer
+            .raft_status
+            .lease_extension_milliseconds();
         let follow = |leases: &mut _, now| effect.set_clock(leases, now, led_term, extension);
-        self.shared.leases.with(follow);
-        let tokens = &self.shared.tokens;
+        self.context.lease_state.deadlines.with(follow);
+        let tokens = &self.context.tokens;
         match effect {
             Effect::LeaseGranted { ttl_seconds, .. } => {
                 metrics::global().lease_granted.inc();
@@ -351,7 +398,7 @@ impl Applier {
                 failpoint::hit("beforeApplyOneConfChange");
                 // Before raft sees the change, so that its messages to a new member can be
                 // delivered.
-                self.shared
+                self.context
                     .host
                     .set_members(&self.machine.publish().membership);
             }
@@ -369,8 +416,11 @@ impl Applier {
     fn publish(&mut self, changes: Vec<Arc<[Change]>>) -> Result<(), Fatal> {
         let published = self.machine.publish();
         let (applied_index, term) = (published.applied_index, published.applied_term);
-        let status = &self.shared.published;
-        let (former, committed) = (status.load(), self.shared.raft_status.commit_index());
+        let status = &self.context.observer.published;
+        let (former, committed) = (
+            status.load(),
+            self.context.observer.raft_status.commit_index(),
+        );
         let position = |it: &Published| {
             [
                 it.applied_index,
@@ -392,19 +442,19 @@ impl Applier {
         let changes_members = !Arc::ptr_eq(&former.membership, &published.membership);
         // `former` keeps the old view from being freed while the watchers' lock is held.
         let published = Arc::new(published);
-        self.shared.watches.0.advance(
-            (self.machine.revision(), self.shared.clock.now()),
+        self.context.watches.advance(
+            (self.machine.revision(), self.context.observer.clock.now()),
             self.machine.auth(),
             changes,
             || status.state.store(published),
         );
         status.term.store(term, Ordering::Release);
         status.applied_index.store(applied_index, Ordering::Release);
-        if self.shared.raft_status.awaits_applied.take() || changes_members {
-            self.shared.wake_raft();
+        if self.context.observer.raft_status.awaits_applied.take() || changes_members {
+            self.context.raft.wake();
         }
         for effect in self.unpublished_effects.drain(..) {
-            let _ = self.outputs.effects.send(effect);
+            let _ = self.context.effects.send(effect);
         }
         Ok(())
     }
@@ -423,11 +473,15 @@ impl Applier {
     }
 
     pub(super) fn timer(&mut self) {
-        let before = self.shared.published.load().size_bytes;
+        let before = self.context.observer.published.load().size_bytes;
         self.machine.refresh_size();
         let published = self.machine.publish();
         if published.size_bytes != before {
-            self.shared.published.state.store(Arc::new(published));
+            self.context
+                .observer
+                .published
+                .state
+                .store(Arc::new(published));
         }
     }
 
@@ -444,21 +498,21 @@ impl Applier {
     }
 
     fn scale(&self) -> usize {
-        self.shared.checkpoint_status.scale()
+        self.context.observer.checkpoint_status.scale()
     }
 
     fn is_snapshot_due(&self) -> bool {
         let entries = self.machine.applied_index() - self.checkpoint.snapshot_index;
-        entries > self.shared.settings.snapshot_entries
+        entries > self.context.snapshot_entries
     }
 
     /// Whether the next checkpoint may still grow while earlier ones are being written.
     pub(super) fn can_postpone_checkpoint(&self) -> bool {
-        self.checkpoint.bytes < self.shared.limits.not_durable_bytes * self.scale().div_ceil(2)
+        self.checkpoint.bytes < self.context.limits.not_durable_bytes * self.scale().div_ceil(2)
     }
 
     pub(super) fn take_checkpoint(&mut self) -> CheckpointTask {
-        let published = self.shared.published.load();
+        let published = self.context.observer.published.load();
         let former_index = self.checkpoint.snapshot_index;
         let snapshot = self.is_snapshot_due().then_some(former_index);
         let checkpoint = self.machine.take_checkpoint();
@@ -469,7 +523,7 @@ impl Applier {
         let next = CheckpointDue::new(
             checkpoint.applied_index,
             snapshot_index,
-            self.shared.clock.now(),
+            self.context.observer.clock.now(),
         );
         let due = std::mem::replace(&mut self.checkpoint, next);
         CheckpointTask {

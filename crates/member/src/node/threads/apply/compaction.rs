@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::node::host::Host;
 use crate::node::messages::{AfterCheckpoint, ApplyInput, Sweep};
+use crate::node::observer::Observer;
 use crate::node::queue::Sender;
-use crate::node::shared::Shared;
+use crate::node::writes::admission::Admission;
 use etcd_base::failpoint;
 use etcd_base::types::Revision;
 use etcd_core::machine::Machine;
@@ -20,14 +22,23 @@ use etcd_platform::metrics;
 /// How long the hash thread works before it may rest.
 const HASH_STEP: Duration = Duration::from_millis(5);
 
+pub(crate) struct CompactionContext {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) admission: Arc<Admission>,
+    /// The stage's own queue.
+    pub(crate) apply: Sender<ApplyInput>,
+    /// Keys that are examined between two batches.
+    pub(crate) prune_keys: usize,
+}
+
 /// One compaction is processed at a time. Those that are accepted meanwhile are merged.
 pub(crate) struct Compactions {
     running: Option<Running>,
     queued: Option<Job>,
     /// With the hash thread while it runs.
     hasher: CompactionHasher,
-    apply: Sender<ApplyInput>,
-    shared: Arc<Shared>,
+    context: CompactionContext,
 }
 
 struct Job {
@@ -57,13 +68,12 @@ enum Phase {
 }
 
 impl Compactions {
-    pub(crate) fn new(apply: Sender<ApplyInput>, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(context: CompactionContext) -> Self {
         Self {
             running: None,
             queued: None,
             hasher: CompactionHasher::default(),
-            apply,
-            shared,
+            context,
         }
     }
 
@@ -86,7 +96,7 @@ impl Compactions {
             return;
         };
         machine.merge_compactions();
-        let began = self.shared.clock.now();
+        let began = self.context.observer.clock.now();
         let phase = Phase::Pruning {
             removed: Vec::new(),
             pause_max: Duration::ZERO,
@@ -126,10 +136,13 @@ impl Compactions {
         let Phase::Pruning { removed, pause_max } = phase else {
             return false;
         };
-        let step_began = self.shared.clock.now();
-        let pruned = machine.prune_index(self.shared.limits.prune_keys);
+        let step_began = self.context.observer.clock.now();
+        let pruned = machine.prune_index(self.context.prune_keys);
         removed.push(pruned.removed);
-        let (metrics, took) = (metrics::global(), self.shared.clock.now() - step_began);
+        let (metrics, took) = (
+            metrics::global(),
+            self.context.observer.clock.now() - step_began,
+        );
         *pause_max = took.max(*pause_max);
         metrics.compaction_pause.observe(milliseconds(took));
         if pruned.finished.is_none() {
@@ -147,7 +160,7 @@ impl Compactions {
             is_merged: job.is_merged,
             began: *began,
         };
-        *phase = Phase::Hashing(hashing.start(&self.shared, self.apply.clone()));
+        *phase = Phase::Hashing(hashing.start(&self.context));
         true
     }
 
@@ -166,7 +179,12 @@ impl Compactions {
             return Vec::new();
         };
         if let Some(hash) = sweep.hash {
-            self.shared.published.compaction_hashes.lock().push(hash);
+            self.context
+                .observer
+                .published
+                .compaction_hashes
+                .lock()
+                .push(hash);
         }
         let mut then = vec![AfterCheckpoint::Sweep(Box::new(sweep))];
         then.append(&mut job.then);
@@ -192,15 +210,14 @@ struct Hashing {
 }
 
 impl Hashing {
-    fn start(
-        self,
-        shared: &Shared,
-        apply: Sender<ApplyInput>,
-    ) -> oneshot::Receiver<(CompactionHasher, Sweep)> {
+    fn start(self, context: &CompactionContext) -> oneshot::Receiver<(CompactionHasher, Sweep)> {
         let (responder, result) = oneshot::channel();
         // Shared, because a thread that cannot be started drops its job.
         let work = Arc::new(Mutex::new(Some((self, responder))));
-        let (taken, admission, clock) = (work.clone(), shared.admission.clone(), shared.clock);
+        let taken = work.clone();
+        let admission = context.admission.clone();
+        let apply = context.apply.clone();
+        let clock = context.observer.clock;
         let job = move || {
             if let Some((hashing, responder)) = taken.lock().take() {
                 let rested = Cell::new(clock.now());
@@ -218,7 +235,7 @@ impl Hashing {
                 let _ = apply.try_send(ApplyInput::Wake);
             }
         };
-        if let Err(error) = shared.host.spawn("compact-hash", Box::new(job))
+        if let Err(error) = context.host.spawn("compact-hash", Box::new(job))
             && let Some((mut hashing, responder)) = work.lock().take()
         {
             tracing::warn!(%error, "compaction continues without a hash");
@@ -335,7 +352,7 @@ mod tests {
         runtime().block_on(async {
             let running = compacting(directory.path(), Duration::ZERO).await;
             let node = &running.handle;
-            let file = node.shared.settings.member_dir.join("snap/db");
+            let file = node.settings.member_dir.join("snap/db");
             let has_secret = || {
                 let bytes = std::fs::read(&file).unwrap();
                 String::from_utf8_lossy(&bytes).contains("plaintext")
@@ -410,7 +427,10 @@ mod tests {
                 let done = tokio::time::timeout(Duration::from_secs(30), done);
                 done.await.unwrap().unwrap();
             }
-            assert_eq!(node.shared.reader.intact_record(kept).unwrap(), None);
+            assert_eq!(
+                running.parts.stored.reader.intact_record(kept).unwrap(),
+                None
+            );
             assert!(node.values().records(&[kept], false).unwrap()[0].is_some());
             assert!(view.get().is_some());
             drop((read, view));

@@ -28,7 +28,8 @@ fn a_running_members_log_gives_its_membership_without_rejected_changes() {
             };
             let added = running
                 .handle
-                .change_members(ConfigurationChange::Add(learner))
+                .members
+                .change(ConfigurationChange::Add(learner))
                 .await;
             assert_eq!(added.is_ok(), is_accepted);
         }
