@@ -170,6 +170,10 @@ impl Disk for Volume {
     fn free_bytes(&self, _: &Path) -> Option<u64> {
         Some(self.usage.lock().free_bytes())
     }
+
+    fn symlink(&self, _: &Path, _: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 #[derive(Debug)]
@@ -249,5 +253,9 @@ impl DiskFile for File {
 
     fn try_lock(&self) -> io::Result<bool> {
         self.file.try_lock()
+    }
+
+    fn is_locked(&self) -> io::Result<bool> {
+        self.file.is_locked()
     }
 }

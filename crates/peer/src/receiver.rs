@@ -25,13 +25,7 @@ pub trait Receiver: Send + Sync + 'static {
     fn removed(&self);
     /// A member that has a leader rejects the data of this one, or no longer does. May be called
     /// repeatedly.
-    fn objection(&self, member: MemberId, is_standing: bool) {
-        if is_standing {
-            self.has_other_data(member);
-        }
-    }
-    /// Implementations for releases up to 0.3.0 define this in place of [`Self::objection`].
-    fn has_other_data(&self, _than: MemberId) {}
+    fn objection(&self, member: MemberId, is_standing: bool);
     /// Whether this member is a voter, and follows or is a leader. A learner never notices the loss
     /// of one.
     fn has_leader(&self) -> bool;
@@ -39,13 +33,7 @@ pub trait Receiver: Send + Sync + 'static {
     fn is_published(&self, member: MemberId) -> bool;
     /// Whether a member has voted or acknowledged entries, so that it must not take part without
     /// its data. `None`: this member is still reading its log.
-    fn has_participated(&self, member: MemberId) -> Option<bool> {
-        self.counts_on(member)
-    }
-    /// Implementations for 0.2.0 define this in place of [`Self::has_participated`].
-    fn counts_on(&self, _member: MemberId) -> Option<bool> {
-        None
-    }
+    fn has_participated(&self, member: MemberId) -> Option<bool>;
     /// Whether this member has never taken part: all that it has is what it began with.
     fn is_new(&self) -> bool;
     /// The directory IDs that this member names to the others.

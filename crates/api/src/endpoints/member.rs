@@ -11,7 +11,7 @@ use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
 use etcd_core::auth::Right;
 use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_member::node::{LeaseLeft, Meter, Node, NodeError, NodeHandle, Role, WitnessCommand};
-use etcd_platform::net::response::{HttpResponse, not_found};
+use etcd_platform::net::response::HttpResponse;
 
 /// The member as seen by the HTTP endpoints. Implemented by the node, and by a stub in tests.
 pub trait ServedMember: Clone + Send + Sync + 'static {
@@ -20,9 +20,7 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// Whether there is a leader.
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
-    fn is_read_replica(&self) -> bool {
-        false
-    }
+    fn is_read_replica(&self) -> bool;
     /// Waits until a linearizable read is possible. Errors have the text that clients see.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>> + Send;
     /// `None` until it is decided.
@@ -58,23 +56,14 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// This member's status report for cluster diagnostics.
     fn report(&self) -> MemberReport;
     /// The same with no metrics.
-    fn backups_report(&self) -> MemberReport {
-        MemberReport {
-            backups: self.report().backups,
-            ..MemberReport::default()
-        }
-    }
+    fn backups_report(&self) -> MemberReport;
     /// Serves a repair request of a corrupt member.
-    fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send {
-        async { not_found() }
-    }
+    fn serve_repair(&self, request: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send;
     /// Changes or tests the witness.
     fn command_witness(
         &self,
         command: WitnessCommand,
-    ) -> impl Future<Output = Result<String, BoxError>> + Send {
-        async move { Err(format!("{command:?} is not supported").into()) }
-    }
+    ) -> impl Future<Output = Result<String, BoxError>> + Send;
     /// Raft's state, in the format of `/debug/vars`.
     fn raft_status(&self) -> Value;
     /// The hash of the history up to `revision` (0: all), and the current revision. Errors have

@@ -29,8 +29,7 @@ use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_core::mvcc::KvHash;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::*;
-use etcd_member::node::LeaseLeft;
-use etcd_member::node::NodeError;
+use etcd_member::node::{LeaseLeft, NodeError, WitnessCommand};
 use etcd_platform::net::Address;
 use etcd_platform::net::response::{HttpResponse, JSON, ok, text};
 use etcd_platform::tls;
@@ -148,6 +147,22 @@ impl ServedMember for Fake {
             metrics: "m 1\n".to_owned(),
             ..MemberReport::default()
         }
+    }
+
+    fn backups_report(&self) -> MemberReport {
+        MemberReport::default()
+    }
+
+    fn is_read_replica(&self) -> bool {
+        false
+    }
+
+    async fn serve_repair(&self, _: Request<Bytes>) -> HttpResponse {
+        ok(JSON, "{}")
+    }
+
+    async fn command_witness(&self, _: WitnessCommand) -> Result<String, BoxError> {
+        Ok(String::new())
     }
 
     fn raft_status(&self) -> Value {
@@ -785,4 +800,20 @@ async fn a_browser_gets_no_raft_messages_whatever_it_claims_to_be() {
     let request = request.body(Empty::<Bytes>::new()).unwrap();
     let response = ask_peer(&peer_endpoints(Fake::default()), request).await;
     assert_eq!(response.status(), 403);
+}
+
+/// Release 0.7.0 would otherwise reject some grants, and mark others for the rules below level 2.
+#[tokio::test]
+async fn the_apply_level_is_reported_to_any_member() {
+    let endpoints = PeerEndpoints {
+        clients_need_certificates: true,
+        ..peer_endpoints(Fake::default())
+    };
+    let request = Request::get("/members/apply-level").body(Empty::<Bytes>::new());
+    let response = ask_peer(&endpoints, request.unwrap()).await;
+    assert_eq!(response.status(), 200);
+    assert_eq!(
+        response.into_body().collect().await.unwrap().to_bytes(),
+        "2"
+    );
 }

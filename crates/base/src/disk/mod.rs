@@ -82,13 +82,9 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Creates a symbolic link, atomically replacing a file of that name.
-    fn symlink(&self, _target: &Path, _link: &Path) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
+    fn symlink(&self, target: &Path, link: &Path) -> io::Result<()>;
     /// Space left on the file system of a path; `None` if unknown.
-    fn free_bytes(&self, _: &Path) -> Option<u64> {
-        None
-    }
+    fn free_bytes(&self, path: &Path) -> Option<u64>;
 }
 
 /// The directory that holds a path, also if that is a bare name.
@@ -182,17 +178,10 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Starts writeback, and waits for that of the previous call. Makes nothing durable, but leaves
     /// less for a later [`DiskFile::sync_data`].
     fn begin_sync(&self) -> io::Result<()>;
-    /// Writes nothing and returns `false`, which tells callers of earlier releases to use
-    /// [`DiskFile::write_at`] and [`DiskFile::sync_data`] instead of direct I/O.
-    fn write_durably(&self, _blocks: &[u8], _offset: u64) -> io::Result<bool> {
-        Ok(false)
-    }
     /// Makes data and size durable.
     fn sync_data(&self) -> io::Result<()>;
     /// Takes the exclusive lock on the whole file; `false` if another open file holds it.
     fn try_lock(&self) -> io::Result<bool>;
     /// Whether another open file holds that lock. Takes none.
-    fn is_locked(&self) -> io::Result<bool> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
+    fn is_locked(&self) -> io::Result<bool>;
 }

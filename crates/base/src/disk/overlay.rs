@@ -145,6 +145,10 @@ impl DiskFile for Overlay {
     fn try_lock(&self) -> io::Result<bool> {
         self.base.try_lock()
     }
+
+    fn is_locked(&self) -> io::Result<bool> {
+        self.base.is_locked()
+    }
 }
 
 #[cfg(test)]

@@ -299,6 +299,10 @@ impl DiskFile for ReserveFile {
     fn try_lock(&self) -> io::Result<bool> {
         self.file.try_lock()
     }
+
+    fn is_locked(&self) -> io::Result<bool> {
+        self.file.is_locked()
+    }
 }
 
 #[cfg(test)]

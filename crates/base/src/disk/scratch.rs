@@ -40,4 +40,12 @@ impl Disk for ScratchDisk {
     fn sync_dir(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
+
+    fn symlink(&self, _: &Path, _: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn free_bytes(&self, _: &Path) -> Option<u64> {
+        None
+    }
 }

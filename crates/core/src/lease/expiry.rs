@@ -252,15 +252,6 @@ impl Expiry {
         expired
     }
 
-    /// The seconds left of each live lease whose TTL exceeds the interval, for callers of 0.2.0.
-    pub fn remaining(&self, now: Deadline, interval_seconds: i64) -> Vec<(LeaseId, i64)> {
-        let left = |(id, entry): (&LeaseId, &Entry)| {
-            let seconds = (entry.deadline.saturating_sub(now) / 1000) as i64;
-            (entry.ttl_seconds > interval_seconds && seconds > 0).then_some((*id, seconds))
-        };
-        self.leases.iter().filter_map(left).collect()
-    }
-
     /// The remaining times of leases with a TTL above `interval_seconds`. The caller must propose
     /// them before it handles another renewal.
     pub fn begin_checkpoint(

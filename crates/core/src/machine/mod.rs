@@ -421,10 +421,6 @@ impl Machine {
         taken
     }
 
-    /// Does nothing, and remains for callers of earlier releases. Checkpoints derive the
-    /// configuration from the membership.
-    pub fn set_conf_state(&mut self, _: ConfState) {}
-
     /// Removes the compacted history of up to `entries_max` keys. Returns the compact revision if
     /// this completes it, and the number of removed revisions.
     pub fn prune(&mut self, entries_max: usize) -> (Option<i64>, usize) {

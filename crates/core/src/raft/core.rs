@@ -444,11 +444,6 @@ impl Core {
         }
     }
 
-    /// The name of [`Self::fast_forward_election`] in earlier releases.
-    pub fn hurry(&mut self) {
-        self.fast_forward_election()
-    }
-
     /// Whether this member is a learner.
     #[must_use]
     pub fn is_learner(&self) -> bool {

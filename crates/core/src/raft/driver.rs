@@ -47,8 +47,6 @@ pub struct Actions<W, R> {
     /// Replace the state machine by the received snapshot that ends at this index, then call
     /// [`Driver::applied`]. From now on, a restart finds the snapshot in the log.
     pub install: Option<u64>,
-    /// Always empty. Earlier releases exported it.
-    pub committed_by_write: Vec<(Entry, Option<W>)>,
     /// Afterwards apply these in order, each with its waiting caller, then call
     /// [`Driver::applied`].
     pub committed: Vec<(Entry, Option<W>)>,
@@ -492,7 +490,6 @@ impl<W: Proposer, R> Driver<W, R> {
             messages: output.messages,
             write: output.write,
             install: output.install,
-            committed_by_write: Vec::new(),
             committed,
             refused: std::mem::take(&mut self.rejected),
             readers: std::mem::take(&mut self.readers),

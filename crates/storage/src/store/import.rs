@@ -90,13 +90,6 @@ impl Importer {
         }
     }
 
-    /// Returns this importer: every import reads its source on the calling thread. Earlier releases
-    /// exported the method.
-    #[deprecated = "remove the call"]
-    pub fn in_parallel(self) -> Self {
-        self
-    }
-
     /// For a directory whose database is in use.
     pub(super) fn beside(paths: &DatabasePaths, cache_bytes: usize) -> Self {
         Self {

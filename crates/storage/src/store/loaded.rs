@@ -7,9 +7,9 @@ use redb::{ReadOnlyTable, ReadableTable, TableDefinition};
 
 use super::database::Database;
 use super::schema::{
-    ABOUT_CLUSTER, ABOUT_OWNER, ABOUT_RESTORE, AUTH_ENABLED, BUCKETS, META_CONF_STATE,
-    META_FINISHED_COMPACT, META_INDEX, META_SCHEDULED_COMPACT, META_TERM, ROWS, StoredKey,
-    revision_of, split_bucket_key,
+    ABOUT_CLUSTER, ABOUT_CONTENT_BYTES, ABOUT_OWNER, ABOUT_RESTORE, AUTH_ENABLED, BUCKETS,
+    META_CONF_STATE, META_FINISHED_COMPACT, META_INDEX, META_SCHEDULED_COMPACT, META_TERM, ROWS,
+    StoredKey, revision_of, split_bucket_key,
 };
 use super::{Bucket, StoreError};
 use etcd_base::pb::raftpb::ConfState;
@@ -33,6 +33,8 @@ pub struct Loaded {
     pub finished_compact: Option<i64>,
     /// The highest stored revision.
     pub last_revision: Option<Revision>,
+    /// The total size of all keys and values.
+    pub content_bytes: u64,
     /// The restore that its log continues, if known.
     pub restore_id: Option<RestoreId>,
     /// The member that last started with it, if known.
@@ -119,6 +121,7 @@ pub(super) fn loaded_of(
     let mut loaded = Loaded {
         buckets,
         last_revision,
+        content_bytes: about(ABOUT_CONTENT_BYTES)?.unwrap_or(0),
         restore_id: about(ABOUT_RESTORE)?.map(RestoreId),
         owner: about(ABOUT_OWNER)?.map(MemberId),
         cluster_id: about(ABOUT_CLUSTER)?.map(ClusterId),

@@ -89,7 +89,7 @@ pub use location::{
     remove_link, rename_into_place, staged_path, staging_dir,
 };
 pub use paths::received_path;
-pub use peek::{peek, peek_with_size};
+pub use peek::peek;
 pub use reader::Reader;
 pub use rescue::{Remains, Rescue};
 pub use scrub::{BlockScrub, ScrubView, TreeScrub};

@@ -3,18 +3,12 @@
 use std::path::Path;
 
 use super::pages::{Pages, catalog};
-use super::schema::ABOUT_CONTENT_BYTES;
 use super::{Loaded, StoreError, location, tables};
 use etcd_base::disk::{Access, Disk};
 
 /// The last checkpoint of a member's database, without its revisions. Takes no lock, and may fail
 /// while the file is written.
 pub fn peek(disk: &dyn Disk, member_dir: &Path) -> Result<Loaded, StoreError> {
-    peek_with_size(disk, member_dir).map(|(loaded, _)| loaded)
-}
-
-/// Like [`peek`], and the total size of all keys and values.
-pub fn peek_with_size(disk: &dyn Disk, member_dir: &Path) -> Result<(Loaded, u64), StoreError> {
     let path = location::locate(disk, member_dir);
     let file = disk.open(&path, Access::Read);
     let file = file.map_err(|error| StoreError::io(&path, error))?;
@@ -25,7 +19,5 @@ pub fn peek_with_size(disk: &dyn Disk, member_dir: &Path) -> Result<(Loaded, u64
     let tables = catalog(pairs(commit.data)?).ok_or_else(lost)?;
     let table = |name: &[u8]| pairs(*tables.get(name).ok_or_else(lost)?);
     let about = table(b"about")?;
-    let loaded = tables::load(&pages, &about, &table(b"buckets")?, None)?;
-    let content_bytes = tables::number(&about, ABOUT_CONTENT_BYTES);
-    Ok((loaded, content_bytes.unwrap_or(0)))
+    tables::load(&pages, &about, &table(b"buckets")?, None)
 }

@@ -170,8 +170,7 @@ impl Store {
     ) -> Result<(Self, Loaded), StoreError> {
         let loaded = load(&database)?;
         paths.ids = id_rows(loaded.owner, loaded.cluster_id, loaded.restore_id);
-        let content_bytes = database.content_bytes()?;
-        let built = (Arc::new(database), content_bytes);
+        let built = (Arc::new(database), loaded.content_bytes);
         Ok((
             Self::new(paths, cache_bytes, built, loaded.applied_index),
             loaded,
@@ -457,11 +456,6 @@ impl Store {
     /// The corrupt records found so far, including those in replaced databases.
     pub fn corruption(&self) -> Arc<Corruption> {
         self.paths.corruption().clone()
-    }
-
-    /// The name of [`Self::corruption`] in earlier releases.
-    pub fn damage(&self) -> Arc<Corruption> {
-        self.corruption()
     }
 
     /// Path of the database file.

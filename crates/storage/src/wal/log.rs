@@ -394,11 +394,6 @@ impl Wal {
         self.segments.drain(..keep_from);
     }
 
-    /// The name of [`Self::obsolete`] in 0.2.0.
-    pub fn surplus(&self, segments_max: usize) -> Result<ObsoleteSegments, WalError> {
-        self.obsolete(segments_max)
-    }
-
     /// Returns the released segments to delete, oldest first, to get as close to `segments_max`
     /// segments as possible. A limit of 0 keeps all.
     pub fn obsolete(&self, segments_max: usize) -> Result<ObsoleteSegments, WalError> {

@@ -226,6 +226,14 @@ impl Disk for SimulatedDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.call(None, |tree| tree.sync_dir(dir), |_, _| {})
     }
+
+    fn symlink(&self, _: &Path, _: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn free_bytes(&self, _: &Path) -> Option<u64> {
+        None
+    }
 }
 
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Optimisations for a leader that is the only member.
 
-use raft_proto::eraftpb::{Entry, Message, MessageType};
+use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
 use crate::raft::output::Role;
@@ -27,17 +27,5 @@ impl Core {
         commit > self.shared_commit
             && self.node.role() == Role::Leader
             && self.node.members().len() == 1
-    }
-
-    /// Whether these entries, which follow `delivered`, are committed once they are on this
-    /// member's disk, whatever happens until then. Unused, but earlier releases exported it.
-    #[must_use]
-    pub fn commits_alone(&self, delivered: u64, entries: &[Entry]) -> bool {
-        self.writes.in_flight() <= 1
-            && self.is_sole_leader()
-            && !self.node.has_pending_conf()
-            && entries
-                .first()
-                .is_some_and(|first| first.index == delivered + 1)
     }
 }
