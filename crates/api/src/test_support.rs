@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio_util::sync::CancellationToken;
 
-use crate::rpc::{Limits, ResponseSizes, Services, TokenKind};
+use crate::rpc::{Limits, ResponseSizes, Router, TokenKind};
 use etcd_core::auth::Caller;
 use etcd_member::node::{Logins, Running, Settings, start};
 use etcd_member::test_support::{put, settings};
@@ -14,7 +14,7 @@ use etcd_member::test_support::{put, settings};
 /// A single-member cluster and its services.
 pub struct TestMember {
     pub(crate) running: Option<Running>,
-    pub(crate) services: Services,
+    pub(crate) router: Router,
     /// The connection of calls that specify none.
     #[cfg(test)]
     pub(crate) connection: etcd_member::node::Connection,
@@ -60,7 +60,7 @@ impl TestMember {
             whole_bytes_max: 100_000,
             piece_bytes: 20_000,
         };
-        let services = Services::with_sizes(
+        let router = Router::with_sizes(
             running.handle.clone(),
             limits,
             sizes,
@@ -68,7 +68,7 @@ impl TestMember {
         );
         Self {
             running: Some(running),
-            services,
+            router,
             #[cfg(test)]
             connection: Default::default(),
             _directory: directory,
@@ -79,7 +79,7 @@ impl TestMember {
     pub async fn listen(&self) -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
-        serve(listener, self.services.clone());
+        serve(listener, self.router.clone());
         endpoint
     }
 
@@ -96,12 +96,12 @@ impl TestMember {
 
 /// Not `async`: an async function is compiled again in every crate that calls it, and this one
 /// contains all services.
-fn serve(listener: tokio::net::TcpListener, services: Services) {
+fn serve(listener: tokio::net::TcpListener, router: Router) {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let services = services.clone();
+            let router = router.clone();
             let service = hyper::service::service_fn(move |request| {
-                let response = services.call(Default::default(), None, request);
+                let response = router.call(Default::default(), None, request);
                 async { Ok::<_, Infallible>(response.await) }
             });
             let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())

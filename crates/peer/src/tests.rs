@@ -135,7 +135,7 @@ impl Receiver for Ear {
 }
 
 /// A member that accepts connections while `server` runs.
-struct Node {
+struct TestPeer {
     id: u64,
     port: u16,
     peers: Peers,
@@ -143,7 +143,7 @@ struct Node {
     server: JoinHandle<()>,
 }
 
-impl Node {
+impl TestPeer {
     async fn start(id: u64) -> Self {
         Self::on(0, id, TIMEOUT).await
     }
@@ -216,7 +216,7 @@ impl Node {
     }
 
     /// Waits until both streams to another member are open.
-    async fn streams_to(&self, other: &Node) {
+    async fn streams_to(&self, other: &TestPeer) {
         let remote = self.peers.member(MemberId(other.id)).unwrap();
         let kinds = [StreamKind::Append, StreamKind::Message];
         until(|| {
@@ -281,8 +281,8 @@ fn membership(members: &[Member], removed: &[u64]) -> Membership {
 }
 
 /// Two members that know each other.
-async fn pair() -> (Node, Node) {
-    let (one, two) = (Node::start(1).await, Node::start(2).await);
+async fn pair() -> (TestPeer, TestPeer) {
+    let (one, two) = (TestPeer::start(1).await, TestPeer::start(2).await);
     let both = membership(&[one.member(), two.member()], &[]);
     one.peers.set_members(&both);
     two.peers.set_members(&both);
@@ -361,7 +361,7 @@ async fn an_unreachable_member_is_reconnected() {
     let lost = tokio::time::timeout(TIMEOUT, one.heard.recv()).await;
     assert_eq!(lost.unwrap(), Some(Heard::Unreachable(id)));
 
-    let mut two = Node::on(port, 2, TIMEOUT).await;
+    let mut two = TestPeer::on(port, 2, TIMEOUT).await;
     let both = membership(&[one.member(), two.member()], &[]);
     two.peers.set_members(&both);
     one.streams_to(&two).await;
@@ -446,7 +446,7 @@ async fn a_snapshot_is_delivered_when_raft_has_it() {
 
 #[tokio::test(start_paused = true)]
 async fn the_read_timeout_of_a_body_counts_only_the_wait_for_the_sender() {
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     let frames = stream::iter(0..3).then(|_| async {
         tokio::time::sleep(TIMEOUT / 2).await;
         Ok::<_, Infallible>(http_body::Frame::data(Bytes::from_static(b"x")))
@@ -474,7 +474,7 @@ async fn a_removed_member_is_notified() {
 async fn a_foreign_server_at_a_peer_url_is_only_unreachable() {
     for head in ["410 Gone", "410 Gone\r\nX-Etcd-Cluster-ID: c2", "200 OK"] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut one = Node::start(1).await;
+        let mut one = TestPeer::start(1).await;
         let dead = Member {
             id: 2,
             peer_urls: vec![url(listener.local_addr().unwrap().port())],
@@ -495,7 +495,7 @@ async fn a_foreign_server_at_a_peer_url_is_only_unreachable() {
 
 #[tokio::test]
 async fn an_unknown_sender_gets_responses() {
-    let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
+    let (mut one, mut two) = (TestPeer::start(1).await, TestPeer::start(2).await);
     two.peers.set_members(&membership(&[one.member()], &[]));
     let question = message(MessageType::MsgHeartbeat, 2, 1);
     two.peers.send(vec![question.clone()]);
@@ -509,7 +509,7 @@ async fn an_unknown_sender_gets_responses() {
 async fn malformed_input_closes_the_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     let liar = Member {
         id: 0xbad,
         peer_urls: vec![url(port)],
@@ -543,7 +543,7 @@ async fn malformed_input_closes_the_connection() {
 
 #[tokio::test]
 async fn requests_are_checked_as_in_etcd() {
-    let one = Node::start(0x1a).await;
+    let one = TestPeer::start(0x1a).await;
     let member = |id| Member {
         id,
         peer_urls: vec![format!("http://127.0.0.1:{id}")],
@@ -626,7 +626,7 @@ async fn requests_are_checked_as_in_etcd() {
 #[tokio::test(start_paused = true)]
 async fn an_idle_stream_sends_heartbeats() {
     let pause_max = Duration::from_millis(300);
-    let one = Node::on(0, 1, pause_max).await;
+    let one = TestPeer::on(0, 1, pause_max).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
     let start = tokio::time::Instant::now();
@@ -648,8 +648,8 @@ async fn an_idle_stream_sends_heartbeats() {
 #[tokio::test]
 async fn members_with_different_data_reject_each_other() {
     for (own, other) in [(Some(7), Some(8)), (None, Some(8)), (Some(7), None)] {
-        let mut one = Node::restored(1, own, false).await;
-        let mut two = Node::restored(2, other, true).await;
+        let mut one = TestPeer::restored(1, own, false).await;
+        let mut two = TestPeer::restored(2, other, true).await;
         let both = membership(&[one.member(), two.member()], &[]);
         one.peers.set_members(&both);
         two.peers.set_members(&both);
@@ -669,8 +669,8 @@ async fn members_with_different_data_reject_each_other() {
 /// For example, a member whose log was begun by etcd, or by an older release.
 #[tokio::test]
 async fn a_member_without_a_restore_id_is_accepted_where_it_is_published() {
-    let one = Node::restored(PUBLISHED, None, false).await;
-    let two = Node::restored(2, Some(8), true).await;
+    let one = TestPeer::restored(PUBLISHED, None, false).await;
+    let two = TestPeer::restored(2, Some(8), true).await;
     let both = membership(&[one.member(), two.member()], &[]);
     one.peers.set_members(&both);
     two.peers.set_members(&both);
@@ -682,7 +682,7 @@ async fn a_member_without_a_restore_id_is_accepted_where_it_is_published() {
 /// reject it at its start.
 #[tokio::test]
 async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
-    async fn loses_its_message(node: &mut Node) {
+    async fn loses_its_message(node: &mut TestPeer) {
         loop {
             let heard = tokio::time::timeout(TIMEOUT, node.heard.recv()).await;
             match heard.expect("nothing is heard").unwrap() {
@@ -693,8 +693,8 @@ async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
         }
     }
     for has_leader in [false, true] {
-        let mut one = Node::new(PUBLISHED).await;
-        let mut two = Node::restored(2, Some(0), has_leader).await;
+        let mut one = TestPeer::new(PUBLISHED).await;
+        let mut two = TestPeer::restored(2, Some(0), has_leader).await;
         let both = membership(&[one.member(), two.member()], &[]);
         one.peers.set_members(&both);
         two.peers.set_members(&both);
@@ -713,8 +713,11 @@ async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
 
 #[tokio::test]
 async fn new_members_are_accepted_by_new_and_by_running_ones() {
-    for two in [Node::new(2).await, Node::restored(2, Some(0), true).await] {
-        let one = Node::new(1).await;
+    for two in [
+        TestPeer::new(2).await,
+        TestPeer::restored(2, Some(0), true).await,
+    ] {
+        let one = TestPeer::new(1).await;
         let both = membership(&[one.member(), two.member()], &[]);
         one.peers.set_members(&both);
         two.peers.set_members(&both);
@@ -725,7 +728,7 @@ async fn new_members_are_accepted_by_new_and_by_running_ones() {
 
 #[tokio::test]
 async fn no_metrics_are_left_of_a_removed_member() {
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     let other = Member {
         id: 0x7e57,
         peer_urls: vec!["http://127.0.0.1:1".to_owned()],
@@ -746,7 +749,7 @@ async fn no_metrics_are_left_of_a_removed_member() {
     assert_eq!(count(), 0);
 
     // A member that lags may learn of its addition and its removal at once.
-    let lagging = Node::start(1).await;
+    let lagging = TestPeer::start(1).await;
     lagging
         .peers
         .add_remote(MemberId(0x7e57), "http://127.0.0.1:1");
@@ -757,7 +760,7 @@ async fn no_metrics_are_left_of_a_removed_member() {
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_suit_a_member_with_a_shorter_timeout() {
-    let one = Node::on(0, 1, Duration::from_secs(60)).await;
+    let one = TestPeer::on(0, 1, Duration::from_secs(60)).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
     let mut body = Writer::begin(remote, StreamKind::Message);
@@ -769,7 +772,7 @@ async fn heartbeats_suit_a_member_with_a_shorter_timeout() {
 
 #[tokio::test]
 async fn a_rejection_by_another_cluster_is_logged() {
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
     let before = Instant::now();

@@ -14,7 +14,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::caller::Credentials;
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::archivepb::{
     BarrierRequest, BarrierResponse, FollowRequest, FollowResponse, Origin, ReportRequest,
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 type StreamItem = Result<FollowResponse, Status>;
 
-impl Server {
+impl Services {
     pub(super) async fn follow(
         &self,
         context: &Context,

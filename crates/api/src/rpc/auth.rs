@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use rand::distr::{Alphabetic, SampleString};
 use tonic::Status;
 
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use super::tokens::TokenKind;
 use etcd_base::pb::etcdserverpb::*;
@@ -38,7 +38,7 @@ macro_rules! changes {
     )+};
 }
 
-impl Server {
+impl Services {
     changes! {
         auth_enable: AuthEnable(AuthEnableRequest) -> AuthEnableResponse;
         auth_disable: AuthDisable(AuthDisableRequest) -> AuthDisableResponse;

@@ -6,7 +6,7 @@ use http::HeaderValue;
 use tonic::Status;
 
 use super::audit::{Audited, Auditing, Outcome};
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use super::tokens::TokenKind;
 use etcd_core::auth::{AuthError, Caller, Right};
@@ -56,7 +56,7 @@ impl Credentials {
     }
 }
 
-impl Server {
+impl Services {
     /// Identifies the caller and checks the right that the rpc requires. Permissions for keys are
     /// checked on access.
     pub(super) async fn caller(&self, context: &Context) -> Result<Caller, Status> {

@@ -3,7 +3,7 @@
 use tonic::Status;
 
 use super::caller::Credentials;
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::{
     Member as WireMember, MemberAddRequest, MemberAddResponse, MemberListRequest,
@@ -15,7 +15,7 @@ use etcd_core::membership::{ConfigurationChange, Member, member_id};
 use etcd_http::grpc::Context;
 use etcd_platform::net::Url;
 
-impl Server {
+impl Services {
     pub(super) async fn member_list(
         &self,
         context: &Context,

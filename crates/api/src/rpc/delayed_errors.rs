@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::read::{Read, ReadResponse};
-use super::server::Server;
+use super::services::Services;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_core::machine::{ApplyError, Response};
 use etcd_http::grpc::Context;
@@ -18,7 +18,7 @@ const DELAY_MAX: Duration = Duration::from_secs(3);
 const ALARM_INTERVAL: Duration = Duration::from_millis(5);
 const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Server {
+impl Services {
     /// As with etcd, a write that has exceeded the quota fails once the alarm is active.
     pub(super) async fn fail_write(&self, error: NodeError) -> Result<Response, NodeError> {
         if matches!(error, NodeError::Apply(ApplyError::NoSpace)) {

@@ -7,7 +7,7 @@ use futures_util::{Stream, StreamExt};
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::health::health_check_response::ServingStatus;
 use etcd_base::pb::health::{
@@ -21,7 +21,7 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
     }
 }
 
-impl Server {
+impl Services {
     pub(super) async fn health_check(
         &self,
         _: &Context,

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::kv_response::{DeleteResponsePieces, KvResponse, TxnResponsePieces};
 use super::read::ReadResponse;
-use super::server::Server;
+use super::services::Services;
 use super::slow;
 use super::status;
 use etcd_accounting::CallStage;
@@ -26,7 +26,7 @@ use etcd_core::mvcc::{
 use etcd_http::grpc::Context;
 use etcd_platform::metrics::{self, Request};
 
-impl Server {
+impl Services {
     pub(super) async fn range(
         self: &Arc<Self>,
         context: &Context,

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::audit::Outcome;
 use super::caller::Credentials;
-use super::server::Server;
+use super::services::Services;
 use etcd_base::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -26,7 +26,7 @@ use etcd_platform::metrics;
 /// Number of leases renewed at once. Their IDs must fit into a request to the leader.
 const RENEWALS_MAX: usize = 1000;
 
-impl Server {
+impl Services {
     pub(super) async fn lease_grant(
         &self,
         context: &Context,
@@ -127,11 +127,11 @@ impl Server {
         self.admit_renewals(context)?;
         let start = Some((self.clone(), Credentials::of(context), requests));
         let responses = futures_util::stream::unfold(start, |state| async move {
-            let (server, credentials, mut requests) = state?;
+            let (services, credentials, mut requests) = state?;
             let batch = requests.next_batch(RENEWALS_MAX).await;
-            let responses = server.keep_alive(&credentials, batch).await;
+            let responses = services.keep_alive(&credentials, batch).await;
             let is_last = responses.last()?.is_err();
-            let next = (!is_last).then_some((server, credentials, requests));
+            let next = (!is_last).then_some((services, credentials, requests));
             Some((futures_util::stream::iter(responses), next))
         });
         Ok(FromStream::new(responses.flatten()))

@@ -24,7 +24,7 @@ use tonic::Status;
 
 use super::caller::Credentials;
 use super::read::{Read, WORK_INLINE_MAX};
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::keys::prefix_end;
 use etcd_base::locks::{self, Joined, LockError, Observer, QueuePosition, Store};
@@ -43,7 +43,7 @@ const LEASE_SECONDS: i64 = 60;
 /// Interval between attempts to withdraw a key while the member is overloaded.
 const LEAVE_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Server {
+impl Services {
     pub(super) async fn lock(
         self: &Arc<Self>,
         context: &Context,
@@ -160,7 +160,7 @@ impl Server {
         let caller = self.lasting_caller(context).await;
         let caller = caller.map_err(status::within_lock)?;
         Ok(Keys {
-            server: self.clone(),
+            services: self.clone(),
             reader: Credentials::of(context).reader(&caller),
             caller,
             meter: context.meter.clone(),
@@ -193,7 +193,7 @@ impl Server {
 
 /// The key space, as far as the caller's permissions reach.
 struct Keys {
-    server: Arc<Server>,
+    services: Arc<Services>,
     caller: Caller,
     reader: Reader,
     meter: Meter,
@@ -224,14 +224,14 @@ impl Keys {
     async fn propose<R: TryFrom<Response>>(&self, command: Command) -> Result<R, Status> {
         let response = async {
             match self
-                .server
+                .services
                 .propose_as(&self.meter, self.caller.clone(), command)
                 .await?
             {
-                Response::Deferred(deferred) => self.server.complete(Response::Txn(
-                    self.server.whole_txn(&self.meter, deferred).await?,
+                Response::Deferred(deferred) => self.services.complete(Response::Txn(
+                    self.services.whole_txn(&self.meter, deferred).await?,
                 )),
-                response => self.server.complete(response),
+                response => self.services.complete(response),
             }
         };
         response.await.map_err(status::within_lock)
@@ -242,13 +242,13 @@ impl Keys {
         if lease != 0 {
             return Ok(lease);
         }
-        let checked = self.server.check_right(&self.caller, Right::User);
+        let checked = self.services.check_right(&self.caller, Right::User);
         checked.map_err(status::within_lock)?;
         let grant = Command::LeaseGrant(LeaseGrantRequest {
-            id: self.server.new_lease_id(),
+            id: self.services.new_lease_id(),
             ttl: LEASE_SECONDS,
         });
-        self.server
+        self.services
             .check_quota(&grant)
             .await
             .map_err(status::within_lock)?;
@@ -282,7 +282,7 @@ impl Keys {
             let (created, joined) = self.join(&mut position, value, &gone).await?;
             let turn = tokio::select! {
                 () = gone.cancelled() => Err(cancelled()),
-                () = self.server.streams_end.cancelled() => Err(status::stopped()),
+                () = self.services.streams_end.cancelled() => Err(status::stopped()),
                 status = leader_lost => Err(status),
                 turn = position.wait(&self, &joined) => turn,
             };
@@ -290,7 +290,7 @@ impl Keys {
                 Ok(turn) if !gone.is_cancelled() => turn,
                 turn => {
                     if let Some(withdrawal) = position.withdrawal(&joined) {
-                        self.server.withdraw(withdrawal).await;
+                        self.services.withdraw(withdrawal).await;
                     }
                     return Err(turn.err().unwrap_or_else(cancelled));
                 }
@@ -301,7 +301,7 @@ impl Keys {
                     .await?
                     .ok_or(LockError::Expired)?;
             }
-            self.server.recent_winners.insert(&position);
+            self.services.recent_winners.insert(&position);
             Ok(Acquired {
                 header,
                 joined: created,
@@ -330,7 +330,7 @@ impl Keys {
             if gone.is_cancelled() {
                 return Err(cancelled());
             }
-            if self.server.recent_winners.contains(position) {
+            if self.services.recent_winners.contains(position) {
                 if let Some(value) = value.filter(|value| *value != stored) {
                     position.proclaim(self, value).await?;
                 }
@@ -347,7 +347,7 @@ fn cancelled() -> Status {
     Status::cancelled("context canceled")
 }
 
-impl Server {
+impl Services {
     /// Deletes the queue key on behalf of a caller that may no longer be able to. It gives up after
     /// the request timeout, as etcd does: a client library takes over a key without writing it.
     async fn withdraw(&self, withdrawal: TxnRequest) {
@@ -372,50 +372,50 @@ impl Store for Keys {
     type Watch = Events;
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let node = &self.server.node;
+        let node = &self.services.node;
         let result = async {
             node.read_index().await?;
             let is_short = request.work(&node.view().mvcc) <= WORK_INLINE_MAX;
-            let read = move |server: &Server, caller: &Caller| {
-                server.read_latest(&request, caller, |view| view.range(&request))
+            let read = move |services: &Services, caller: &Caller| {
+                services.read_latest(&request, caller, |view| view.range(&request))
             };
             if is_short {
-                return read(&self.server, &self.caller);
+                return read(&self.services, &self.caller);
             }
-            let _place = self.server.lock_limits.reading.acquire().await;
+            let _place = self.services.lock_limits.reading.acquire().await;
             let long = node.begin_read(&self.meter).await?;
-            let (server, caller) = (self.server.clone(), self.caller.clone());
-            long.step(move |_| read(&server, &caller)).await?
+            let (services, caller) = (self.services.clone(), self.caller.clone());
+            long.step(move |_| read(&services, &caller)).await?
         };
         let mut response = result.await.map_err(status::within_lock)?;
-        self.server.count_reads(&Operations::RANGE);
+        self.services.count_reads(&Operations::RANGE);
         let revision = response.header.unwrap_or_default().revision;
-        response.header = self.server.header_at(revision);
+        response.header = self.services.header_at(revision);
         Ok(response)
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let checked = check_txn(&request, self.server.limits.txn_ops_max);
+        let checked = check_txn(&request, self.services.limits.txn_ops_max);
         let command = Command::Txn(request);
-        let quota = self.server.check_quota(&command).await;
+        let quota = self.services.check_quota(&command).await;
         let checked = quota.and_then(|()| checked.map_err(status::of));
         checked.map_err(status::within_lock)?;
         self.propose(command).await
     }
 
     async fn watch(&self, requests: Vec<WatchCreateRequest>) -> Result<Events, Status> {
-        let stream = self.server.node.watches().open(&self.meter);
+        let stream = self.services.node.watches().open(&self.meter);
         requests
             .into_iter()
             .for_each(|request| stream.create(self.reader.clone(), request));
-        let server = self.server.clone();
-        Ok(Events { server, stream })
+        let services = self.services.clone();
+        Ok(Events { services, stream })
     }
 }
 
 /// The events of a watch.
 struct Events {
-    server: Arc<Server>,
+    services: Arc<Services>,
     stream: WatchStream,
 }
 
@@ -433,7 +433,7 @@ impl Stream for Events {
                         let merged = response.merge(&field[..]);
                         merged.map_err(|_| status::unexpected_response())?;
                     }
-                    response.header = self.server.header_at(events.revision);
+                    response.header = self.services.header_at(events.revision);
                     return Poll::Ready(Some(Ok(response)));
                 }
                 // The caller reads the keys again, which also reports a missing permission.

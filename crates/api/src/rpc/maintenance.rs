@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use tonic::Status;
 
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::downgrade_request::DowngradeAction;
@@ -24,7 +24,7 @@ use etcd_member::node::{NodeError, Role};
 use etcd_platform::metrics::{self, GaugeGuard};
 use etcd_storage::store::Hashing;
 
-impl Server {
+impl Services {
     pub(super) async fn alarm(
         &self,
         context: &Context,

@@ -1,10 +1,10 @@
 //! The client API: gRPC services on top of a `NodeHandle`.
 //!
-//! [`Services::call`] handles an HTTP/2 request and is called by the listener. A call passes
+//! [`Router::call`] handles an HTTP/2 request and is called by the listener. A call passes
 //! through `routes` (finds the method) → `etcd_http::grpc` (reads the request, applies the
 //! deadline, counts) → a handler in the file of its service → `status` (errors with etcd's texts).
-//! Every handler first calls `Server::check_call`, then checks its arguments, then the caller
-//! (`Server::caller`), then calls the member. There are no further layers.
+//! Every handler first calls `Services::check_call`, then checks its arguments, then the caller
+//! (`Services::caller`), then calls the member. There are no further layers.
 //!
 //! Handlers run within the connection's own task: neither unary calls nor watches spawn tasks,
 //! except for those that wait for a lock. Reads of many keys run on separate threads, so that they
@@ -34,7 +34,7 @@ mod read;
 mod revision_times;
 mod routes;
 mod sampler;
-mod server;
+mod services;
 mod serving;
 mod slow;
 mod snapshot;
@@ -49,10 +49,10 @@ use etcd_member::status;
 pub use audit::{Audit, AuditFilter};
 pub(crate) use caller::token_user;
 pub use diagnose::Diagnose;
-pub use routes::Services;
-pub use server::Limits;
+pub use routes::Router;
+pub use services::Limits;
 #[cfg(any(test, feature = "test-support"))]
-pub(crate) use server::ResponseSizes;
+pub(crate) use services::ResponseSizes;
 #[cfg(any(test, feature = "fuzz"))]
 pub use tokens::verify_token;
 pub use tokens::{TokenKind, TokenOptionError};

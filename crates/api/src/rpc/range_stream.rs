@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::audit::Audited;
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use etcd_core::mvcc::{MvccError, Operations, RangeStream, check_range_stream};
@@ -24,7 +24,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 /// interval. A compaction past its revision then ends it, as in etcd.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(5);
 
-impl Server {
+impl Services {
     pub(super) async fn range_stream(
         self: &Arc<Self>,
         context: &Context,
@@ -74,7 +74,7 @@ impl Server {
         let renewal = renew_views(self.clone(), rest.clone());
         let chunks = Chunks {
             _renewal: AbortOnDropHandle::new(tokio::spawn(renewal)),
-            server: self.clone(),
+            services: self.clone(),
             meter: context.meter.clone(),
             read: self.node.begin_range(&context.meter),
             memory: memory.unwrap_or_default(),
@@ -92,18 +92,18 @@ impl Server {
     }
 }
 
-async fn renew_views(server: Arc<Server>, rest: Arc<Mutex<Option<RangeStream>>>) {
+async fn renew_views(services: Arc<Services>, rest: Arc<Mutex<Option<RangeStream>>>) {
     loop {
         tokio::time::sleep(VIEW_AGE_MAX).await;
         if let Some(rest) = rest.lock().as_mut() {
-            rest.move_to(&server.node.view().mvcc);
+            rest.move_to(&services.node.view().mvcc);
         }
     }
 }
 
 /// A range being streamed.
 struct Chunks {
-    server: Arc<Server>,
+    services: Arc<Services>,
     meter: Meter,
     read: LongRead,
     /// For the messages that are being sent.
@@ -133,7 +133,7 @@ impl Chunks {
             Ok(Some(mut response)) => {
                 chunks.adapt(response.encoded_len());
                 if let Some(header) = response.header {
-                    response.header = chunks.server.header_at(header.revision);
+                    response.header = chunks.services.header_at(header.revision);
                 }
                 Some((
                     Ok(RangeStreamResponse {
@@ -174,7 +174,7 @@ impl Chunks {
 
     fn adapt(&mut self, bytes: usize) {
         self.last_bytes = bytes;
-        let aim = self.server.limits.request_bytes_max;
+        let aim = self.services.limits.request_bytes_max;
         if bytes < aim / 2 {
             self.keys *= 2;
         } else if bytes > aim * 2 {

@@ -11,7 +11,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::audit::{Audited, Outcome};
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
@@ -182,7 +182,7 @@ struct StartedResponse {
     complete: bool,
 }
 
-impl Server {
+impl Services {
     /// Serves a read from the latest state.
     pub(super) async fn respond(
         self: &Arc<Self>,
@@ -301,10 +301,10 @@ impl Server {
         };
         let view = self.node.view();
         read.needs(request.oldest(&view.mvcc));
-        let (server, work) = (self.clone(), request.work(&view.mvcc));
+        let (services, work) = (self.clone(), request.work(&view.mvcc));
         drop(view);
         let begun = read.step_of(work, move |wanted| {
-            (server.begin(&request, &caller, false, wanted), memory)
+            (services.begin(&request, &caller, false, wanted), memory)
         });
         let (begun, memory) = begun.await?;
         self.long_response(context, read, begun?, memory, std::convert::identity)
@@ -374,15 +374,15 @@ impl Server {
                 let bytes = deferred.memory(is_buffered) + self.sizes.buffered_bytes_max();
                 memory = meter.reserve_response(bytes).await?;
             }
-            let (server, deferred) = (self.clone(), deferred.clone());
+            let (services, deferred) = (self.clone(), deferred.clone());
             let begun = read.step_of(deferred.work(), move |wanted| {
                 let (mut response, mut written) = (deferred.respond(wanted)?, Vec::new());
                 // The estimate assumes records of the mean size.
-                if !is_counted && response.about.bytes > server.sizes.inline_bytes_max {
+                if !is_counted && response.about.bytes > services.sizes.inline_bytes_max {
                     return Ok(None);
                 }
                 let complete =
-                    response.write(server.node.values(), bytes_max, false, &mut written)?;
+                    response.write(services.node.values(), bytes_max, false, &mut written)?;
                 let begun = StartedResponse {
                     response,
                     written,
@@ -436,7 +436,7 @@ impl Server {
         read: LongRead,
         begun: StartedResponse,
     ) -> impl Stream<Item = Result<Bytes, Status>> + Send + use<> {
-        let server = self.clone();
+        let services = self.clone();
         let StartedResponse {
             mut response,
             written,
@@ -446,10 +446,10 @@ impl Server {
             if complete {
                 return None;
             }
-            let mut piece = Vec::with_capacity(server.sizes.piece_bytes);
+            let mut piece = Vec::with_capacity(services.sizes.piece_bytes);
             let written = response.write(
-                server.node.values(),
-                server.sizes.piece_bytes,
+                services.node.values(),
+                services.sizes.piece_bytes,
                 false,
                 &mut piece,
             );
@@ -466,7 +466,7 @@ impl Server {
         read: LongRead,
         begun: StartedResponse,
     ) -> Result<Vec<u8>, Status> {
-        let server = self.clone();
+        let services = self.clone();
         let StartedResponse {
             mut response,
             written,
@@ -485,8 +485,8 @@ impl Server {
                 return Some(Ok(open.finish().unwrap_or_default()));
             }
             match response.write(
-                server.node.values(),
-                server.sizes.piece_bytes,
+                services.node.values(),
+                services.sizes.piece_bytes,
                 false,
                 &mut plain,
             ) {

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::audit::Audit;
 use super::diagnose::Diagnose;
-use super::server::{Limits, ResponseSizes, Server};
+use super::services::{Limits, ResponseSizes, Services};
 use super::slow::{self, Slow};
 use etcd_core::auth::Right;
 use etcd_http::grpc::{
@@ -23,10 +23,10 @@ use etcd_platform::metrics;
 
 type Running = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
 
-/// All gRPC services. Cheap to clone.
+/// Passes each call to its method of the gRPC services. Cheap to clone.
 #[derive(Clone)]
-pub struct Services {
-    pub(super) server: Arc<Server>,
+pub struct Router {
+    pub(super) services: Arc<Services>,
     routes: Arc<Routes>,
 }
 
@@ -37,18 +37,18 @@ struct Routes {
 
 /// Serves a unary call that only voters serve. `$sizes` measures it for the log of slow calls.
 macro_rules! unary {
-    ($server:ident $slow:ident $call:ident, $handler:ident) => {
-        unary!($server $slow $call, $handler, slow::other)
+    ($services:ident $slow:ident $call:ident, $handler:ident) => {
+        unary!($services $slow $call, $handler, slow::other)
     };
-    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path) => {
-        admitting!($server $slow $call, $handler, $sizes, check_call)
+    ($services:ident $slow:ident $call:ident, $handler:ident, $sizes:path) => {
+        admitting!($services $slow $call, $handler, $sizes, check_call)
     };
 }
 
 /// [`unary!`] for handlers that admit calls themselves, because learners serve some or all of them.
 macro_rules! admitting {
-    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {
-        serve!($server $call, $handler, [$($check_call)?], move |context, took, request, response| {
+    ($services:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {
+        serve!($services $call, $handler, [$($check_call)?], move |context, took, request, response| {
             $slow.log(context, took, request, response, $sizes);
         })
     };
@@ -57,26 +57,26 @@ macro_rules! admitting {
 /// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor
 /// counted as a client request.
 macro_rules! periodic {
-    ($server:ident $slow:ident $call:ident, $handler:ident) => {
-        serve!($server $call, $handler, [], |_, _, _, _| {})
+    ($services:ident $slow:ident $call:ident, $handler:ident) => {
+        serve!($services $call, $handler, [], |_, _, _, _| {})
     };
 }
 
 /// Runs the handler of a unary call, and audits it.
 macro_rules! serve {
-    ($server:ident $call:ident, $handler:ident, [$($check_call:ident)?], $log:expr) => {{
-        let identifier = $server.clone();
+    ($services:ident $call:ident, $handler:ident, [$($check_call:ident)?], $log:expr) => {{
+        let identifier = $services.clone();
         Box::pin(unary(
             $call,
             move |context| identifier.identify_early(context),
             async move |context: &Context, request| {
-                let (auditing, request) = $server.begin_audit(context, request);
-                $(if let Err(status) = $server.$check_call(context) {
-                    $server.end_audit(context, auditing, Err::<&(), _>(&status));
+                let (auditing, request) = $services.begin_audit(context, request);
+                $(if let Err(status) = $services.$check_call(context) {
+                    $services.end_audit(context, auditing, Err::<&(), _>(&status));
                     return Err(status);
                 })?
-                let result = $server.$handler(context, request).await;
-                $server.end_audit(context, auditing, result.as_ref());
+                let result = $services.$handler(context, request).await;
+                $services.end_audit(context, auditing, result.as_ref());
                 result
             },
             $log,
@@ -86,23 +86,23 @@ macro_rules! serve {
 
 /// Serves a call with one request and any number of responses, until `$guard` ends it.
 macro_rules! server_stream {
-    ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident, audits_itself) => {{
-        let guard = $server.$guard(&$call.context.headers);
+    ($services:ident $slow:ident $call:ident, $handler:ident, $guard:ident, audits_itself) => {{
+        let guard = $services.$guard(&$call.context.headers);
         Box::pin(server_stream(
             $call,
             guard,
-            async move |context: &Context, request| $server.$handler(context, request).await,
+            async move |context: &Context, request| $services.$handler(context, request).await,
         ))
     }};
-    ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
-        let guard = $server.$guard(&$call.context.headers);
+    ($services:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
+        let guard = $services.$guard(&$call.context.headers);
         Box::pin(server_stream(
             $call,
             guard,
             async move |context: &Context, request| {
-                let (auditing, request) = $server.begin_audit(context, request);
-                let result = $server.$handler(context, request).await;
-                $server.end_audit(context, auditing, result.as_ref().map(|_| &()));
+                let (auditing, request) = $services.begin_audit(context, request);
+                let result = $services.$handler(context, request).await;
+                $services.end_audit(context, auditing, result.as_ref().map(|_| &()));
                 result
             },
         ))
@@ -111,10 +111,10 @@ macro_rules! server_stream {
 
 /// Serves a call with any number of requests and responses, until `$guard` ends it.
 macro_rules! stream {
-    ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
-        let guard = $server.$guard(&$call.context.headers);
+    ($services:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
+        let guard = $services.$guard(&$call.context.headers);
         let response = stream($call, guard, |context, requests| {
-            $server.$handler(context, requests)
+            $services.$handler(context, requests)
         });
         Box::pin(std::future::ready(response))
     }};
@@ -139,18 +139,18 @@ macro_rules! rpcs {
             ($service, concat!("/", $service, "/", name!($rpc $($name)?)), Rpc::$rpc, Right::$right),
         )+)+];
 
-        impl Services {
+        impl Router {
             fn run<B>(&self, rpc: Rpc, call: Call<B>) -> Running
             where
                 B: Body<Data = Bytes> + Unpin + Send + 'static,
             {
-                let server = self.server.clone();
+                let services = self.services.clone();
                 let slow = Slow {
-                    server: server.clone(),
+                    services: services.clone(),
                     path: call.method.path,
                 };
                 match rpc {
-                    $($(Rpc::$rpc => $serve!(server slow call, $($how)+),)+)+
+                    $($(Rpc::$rpc => $serve!(services slow call, $($how)+),)+)+
                 }
             }
         }
@@ -254,7 +254,7 @@ rpcs! {
     }
 }
 
-impl Services {
+impl Router {
     /// `streams_end` ends all streams that would otherwise last as long as their clients.
     pub fn new(node: NodeHandle, limits: Limits, streams_end: CancellationToken) -> Self {
         Self::with_sizes(node, limits, ResponseSizes::PRODUCTION, streams_end)
@@ -283,7 +283,7 @@ impl Services {
             services,
         };
         Self {
-            server: Arc::new(Server::new(node, limits, sizes, streams_end)),
+            services: Arc::new(Services::new(node, limits, sizes, streams_end)),
             routes: Arc::new(routes),
         }
     }
@@ -296,36 +296,36 @@ impl Services {
     /// Sets the callback that runs the cluster diagnostics.
     pub fn set_diagnose(&self, diagnose: Diagnose) {
         // Set only once.
-        let _ = self.server.diagnose.set(diagnose);
+        let _ = self.services.diagnose.set(diagnose);
     }
 
     /// Lets later keep-alive streams outlast the other streams, until `end` is cancelled.
     pub fn end_keep_alives_with(&self, end: CancellationToken) {
         // Set only once.
-        let _ = self.server.keep_alives_end.set(end);
+        let _ = self.services.keep_alives_end.set(end);
     }
 
     /// Records calls from now on.
     pub fn audit_with(&self, audit: Arc<Audit>) {
         // Set only once.
-        let _ = self.server.audit.set(audit);
+        let _ = self.services.audit.set(audit);
     }
 
     /// Samples metrics and revision timestamps for the console every few seconds, until streams
     /// end.
     pub async fn run_sampler(self, member_dir: PathBuf) {
-        let Server {
+        let Services {
             sampler,
             node,
             streams_end,
             ..
-        } = &*self.server;
+        } = &*self.services;
         sampler.run(node, &member_dir, streams_end).await;
     }
 
     /// Maximum size of a request message.
     pub fn message_bytes_max(&self) -> usize {
-        self.server.limits.message_bytes_max()
+        self.services.limits.message_bytes_max()
     }
 
     /// Handles an HTTP/2 request. `common_name` is that of the client's
@@ -352,7 +352,7 @@ impl Services {
                                 | Rpc::HealthWatch
                         );
                         let meter = Meter::new(
-                            self.server.node.clients(),
+                            self.services.node.clients(),
                             method.path,
                             is_endless,
                             connection,

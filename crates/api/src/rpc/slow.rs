@@ -14,7 +14,7 @@ use tonic::Status;
 use super::audit::Outcome;
 use super::kv_response::{DeleteResponsePieces, TxnResponsePieces};
 use super::read::ReadResponse;
-use super::server::Server;
+use super::services::Services;
 use etcd_accounting::CallStage;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, TxnRequest,
@@ -27,7 +27,7 @@ use etcd_platform::net::address_text;
 
 /// Logs the calls of one method.
 pub(super) struct Slow {
-    pub(super) server: Arc<Server>,
+    pub(super) services: Arc<Services>,
     pub(super) path: &'static str,
 }
 
@@ -64,7 +64,7 @@ impl Slow {
         sizes: fn(Bytes, Option<&R>) -> Sizes,
     ) {
         if tracing::enabled!(tracing::Level::DEBUG)
-            || took > self.server.limits.warning_unary_duration
+            || took > self.services.limits.warning_unary_duration
         {
             self.emit(context, took, &sizes(request, response));
         }
@@ -80,7 +80,7 @@ impl Slow {
             .filter(|it| is_kv || is_basic && it.in_raft().is_some());
         let sync = times.map(|it| {
             it.in_raft()
-                .map_or(Duration::ZERO, |it| self.server.node.sync_time(&it))
+                .map_or(Duration::ZERO, |it| self.services.node.sync_time(&it))
         });
         let spent = |stage| times.map(|it| it.spent(stage));
         let raft = spent(CallStage::Raft)

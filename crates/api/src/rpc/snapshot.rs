@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
 use tonic::Status;
 
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use etcd_http::grpc::Context;
@@ -22,7 +22,7 @@ const PIECE_BYTES: usize = 32 * 1024;
 
 type StreamItem = Result<SnapshotResponse, Status>;
 
-impl Server {
+impl Services {
     pub(super) async fn snapshot(
         self: &Arc<Self>,
         context: &Context,

@@ -14,7 +14,7 @@ use http_body_util::BodyExt;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use super::{Limits, Services, TokenKind};
+use super::{Limits, Router, TokenKind};
 use crate::test_support::TestMember;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::*;
@@ -71,7 +71,7 @@ fn unframed(bytes: &mut BytesMut) -> Vec<Bytes> {
 
 impl TestMember {
     async fn send(&self, request: Request<Sent>) -> Response<GrpcBody> {
-        self.services
+        self.router
             .call(self.connection.clone(), None, request)
             .await
     }
@@ -151,7 +151,7 @@ impl TestMember {
         for (name, value) in headers {
             http = http.header(*name, *value);
         }
-        let response = self.services.call(
+        let response = self.router.call(
             self.connection.clone(),
             None,
             http.body(Sent(receiver)).unwrap(),
@@ -226,7 +226,7 @@ fn run_with<F: AsyncFnOnce(&TestMember)>(change: fn(&mut etcd_member::node::Sett
     runtime.block_on(async {
         let world = TestMember::with(change).await;
         // The last entry of the startup, which a test could mistake for its own.
-        let node = &world.services.server.node;
+        let node = &world.router.services.node;
         while node.view().membership.version().is_none() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -253,7 +253,7 @@ fn an_in_flight_call_takes_little_memory() {
             let http = Request::post(format!("/etcdserverpb.{method}"))
                 .header("content-type", "application/grpc");
             let http = http.body(Sent(receiver)).unwrap();
-            let bytes = size_of_val(&*world.services.call(Default::default(), None, http));
+            let bytes = size_of_val(&*world.router.call(Default::default(), None, http));
             assert!(bytes <= 2_048, "{method}: {bytes} bytes");
         }
     });
@@ -782,7 +782,7 @@ fn unread_snapshots_block_no_other_long_read() {
         let snapshots = (0..600).map(|port| {
             let request = asked("/etcdserverpb.Maintenance/Snapshot", &SnapshotRequest {});
             let client = std::net::SocketAddr::from(([127, 0, 0, 1], port));
-            world.services.call(
+            world.router.call(
                 etcd_member::node::Connection::new(Some(client)),
                 None,
                 request,

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use self::writing::Writing;
 use super::caller::Credentials;
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{
@@ -42,7 +42,7 @@ const NO_WATCH_ID: i64 = -1;
 const PROGRESS_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Watch<B> {
-    server: Arc<Server>,
+    services: Arc<Services>,
     requests: Messages<B>,
     /// Whether the client has sent its last request. Its watchers continue.
     requests_over: bool,
@@ -65,7 +65,7 @@ pub(super) struct Watch<B> {
 
 type Checking = Pin<Box<dyn Future<Output = Result<(Reader, WatchCreateRequest), Status>> + Send>>;
 
-impl Server {
+impl Services {
     /// Returns a create request if its caller may read the whole range.
     async fn check_watch(
         self: Arc<Self>,
@@ -105,7 +105,7 @@ impl Server {
     ) -> Result<Watch<B>, Status> {
         self.check_stream(context, self.node.is_read_replica())?;
         Ok(Watch {
-            server: self.clone(),
+            services: self.clone(),
             requests,
             requests_over: false,
             creates_open: 0,
@@ -184,11 +184,11 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                     self.interval = Some(Box::pin(self.next_interval()));
                 }
                 self.creates_open += 1;
-                if self.server.node.is_auth_enabled() {
-                    let (server, credentials) = (self.server.clone(), self.credentials.clone());
-                    self.checking = Some(Box::pin(server.check_watch(credentials, create)));
+                if self.services.node.is_auth_enabled() {
+                    let (services, credentials) = (self.services.clone(), self.credentials.clone());
+                    self.checking = Some(Box::pin(services.check_watch(credentials, create)));
                 } else {
-                    self.server
+                    self.services
                         .audit_message(&self.credentials, &create, Ok(&()));
                     let reader = self.credentials.reader(&Caller::Anonymous);
                     self.stream.create(reader, create);
@@ -201,7 +201,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
     }
 
     fn next_interval(&self) -> Sleep {
-        let interval = self.server.limits.watch_progress_interval;
+        let interval = self.services.limits.watch_progress_interval;
         // Avoids simultaneous notifications on streams that were opened together.
         let jitter = rand::rng().random_range(0.0..0.1);
         tokio::time::sleep(interval.mul_f64(1.0 + jitter))
@@ -227,7 +227,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
         while !out.is_full() {
             if let Some(writing) = &mut self.writing {
                 started.get_or_insert_with(Instant::now);
-                events += writing.write_some(out, self.server.limits.message_bytes_max());
+                events += writing.write_some(out, self.services.limits.message_bytes_max());
                 if writing.is_done() {
                     self.writing = None;
                 }
@@ -235,7 +235,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
             }
             if let Some(status) = self.forbidden.take_if(|_| self.creates_open == 1) {
                 self.creates_open -= 1;
-                out.message(&rejected(self.server.header(), go_text(&status)));
+                out.message(&rejected(self.services.header(), go_text(&status)));
             }
             match self.stream.poll_next(cx) {
                 Poll::Ready(Some(delivery)) => self.deliver(delivery, out)?,
@@ -261,7 +261,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
         } else if is_progress && self.ended_at.is_some_and(|it| began < it + PROGRESS_PAUSE) {
             return Ok(());
         }
-        let header = |revision| self.server.header_at(revision);
+        let header = |revision| self.services.header_at(revision);
         let response = match delivery {
             Delivery::Events(events) => {
                 let header = header(events.revision).unwrap_or_default();
@@ -309,7 +309,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 watch_id,
                 canceled: true,
                 cancel_reason: self
-                    .server
+                    .services
                     .unless_repairable(status::corrupt(&StoreError::DamagedRecord {
                         revision,
                         key,

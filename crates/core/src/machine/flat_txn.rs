@@ -18,9 +18,9 @@ const FAILURE: u64 = 3;
 const OP_TXN: u64 = 4;
 
 /// The nodes of a transaction in preorder, which is the order of execution.
-pub(super) struct FlatTxn(Vec<Node>);
+pub(super) struct FlatTxn(Vec<Step>);
 
-struct Node {
+struct Step {
     /// The position of the enclosing transaction, and whether this is in its success branch.
     parent: Option<(usize, bool)>,
     kind: Kind,
@@ -39,7 +39,7 @@ impl FlatTxn {
             let number = if parent.is_some() { OP_TXN } else { ENTRY_TXN };
             let Some(txn) = messages(&lenient::fields(data)?, number).next_back() else {
                 let kind = Kind::Op(lenient::decode(data, &ETCDSERVERPB_REQUESTOP)?);
-                nodes.push(Node { parent, kind });
+                nodes.push(Step { parent, kind });
                 continue;
             };
             let fields = lenient::fields(txn)?;
@@ -50,7 +50,7 @@ impl FlatTxn {
             let compares =
                 messages(&fields, COMPARE).map(|it| lenient::decode(it, &ETCDSERVERPB_COMPARE));
             let kind = Kind::Txn(compares.collect::<Option<_>>()?);
-            nodes.push(Node { parent, kind });
+            nodes.push(Step { parent, kind });
         }
         Some(Self(nodes))
     }
@@ -82,7 +82,7 @@ impl FlatTxn {
     ) -> Result<TxnRequest, E> {
         let (mut resolved, mut unused) = (TxnRequest::default(), TxnRequest::default());
         let mut outcomes = vec![None; self.0.len()];
-        for (position, Node { parent, kind }) in self.0.into_iter().enumerate() {
+        for (position, Step { parent, kind }) in self.0.into_iter().enumerate() {
             let runs = parent.is_none_or(|(parent, branch)| outcomes[parent] == Some(branch));
             match kind {
                 Kind::Txn(compares) => {

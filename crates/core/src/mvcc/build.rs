@@ -4,7 +4,7 @@ use super::history::Row;
 use super::keys::{KeyRef, Keys, separator};
 use super::leaf::{Head, Leaf};
 use super::limits::StoreLimits;
-use super::tree::{Child, Inner, Node, Tree};
+use super::tree::{Child, Inner, Tree, TreeNode};
 
 /// A new node is not quite full, so that the next put does not split it.
 fn initial_size(size_max: usize) -> usize {
@@ -46,7 +46,7 @@ impl Builder {
         greater.finish_leaf();
         let last_key = self.last_key.as_slice();
         if let Some((between, first)) = greater.nodes.first_mut()
-            && let Node::Leaf(leaf) = &*first.node
+            && let TreeNode::Leaf(leaf) = &*first.node
             && !self.nodes.is_empty()
         {
             *between = separator(last_key.into(), leaf.keys().get(0));
@@ -84,7 +84,7 @@ impl Builder {
         let last_key = keys.clone().next_back().map(KeyRef::to_vec);
         let older = std::mem::take(&mut self.older);
         let leaf = Leaf::load(keys, self.heads.drain(..), older);
-        self.nodes.push((between, Child::new(Node::Leaf(leaf))));
+        self.nodes.push((between, Child::new(TreeNode::Leaf(leaf))));
         self.last_key = last_key.unwrap_or_default();
         self.keys.clear();
         self.ends.clear();
@@ -108,7 +108,7 @@ fn level(nodes: Vec<(Vec<u8>, Child)>, limits: &StoreLimits) -> Vec<(Vec<u8>, Ch
                 children,
             };
             let before = separators.into_iter().next().unwrap_or_default();
-            (before, Child::new(Node::Inner(inner)))
+            (before, Child::new(TreeNode::Inner(inner)))
         })
         .collect()
 }

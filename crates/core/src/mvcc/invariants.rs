@@ -2,7 +2,7 @@
 
 use super::engine::Mvcc;
 use super::limits::StoreLimits;
-use super::tree::{Child, Node, Tree};
+use super::tree::{Child, Tree, TreeNode};
 
 /// The shape of the index, from which tests tell which paths they have reached.
 #[derive(Default)]
@@ -28,9 +28,9 @@ impl Tree {
     pub(super) fn check_invariants(&self) -> Shape {
         let mut shape = Shape::default();
         match &*self.root.node {
-            Node::Leaf(leaf) if leaf.len() == 0 => return shape,
-            Node::Leaf(_) => {}
-            Node::Inner(root) => assert!(root.children.len() > 1, "a root with one child"),
+            TreeNode::Leaf(leaf) if leaf.len() == 0 => return shape,
+            TreeNode::Leaf(_) => {}
+            TreeNode::Inner(root) => assert!(root.children.len() > 1, "a root with one child"),
         }
         check(&self.root, None, None, &mut shape, self.limits);
         shape
@@ -50,7 +50,7 @@ fn check(
     assert_eq!(child.summary.prunable, summary.prunable);
     assert!(child.summary.newest >= summary.newest);
     let (height, first) = match &*child.node {
-        Node::Leaf(leaf) => {
+        TreeNode::Leaf(leaf) => {
             leaf.check_invariants(limits);
             assert!(leaf.len() > 0, "an empty leaf");
             let (first, last) = (leaf.keys().get(0), leaf.keys().get(leaf.len() - 1));
@@ -59,7 +59,7 @@ fn check(
             shape.blocks = shape.blocks.max(leaf.block_count());
             (0, first.to_vec())
         }
-        Node::Inner(inner) => {
+        TreeNode::Inner(inner) => {
             inner.separators.check_invariants();
             assert!(inner.children.len() <= limits.inner_children_max);
             assert_eq!(inner.separators.len() + 1, inner.children.len());

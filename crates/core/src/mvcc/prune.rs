@@ -10,7 +10,7 @@ use super::history::Row;
 use super::keys::{KeyRef, Keys};
 use super::leaf::{Leaf, Summary};
 use super::limits::StoreLimits;
-use super::tree::{Child, Inner, Node, Tree};
+use super::tree::{Child, Inner, Tree, TreeNode};
 
 impl Tree {
     /// Prunes the next leaf with prunable keys, starting with the one that contains `from`. Returns
@@ -35,9 +35,9 @@ impl Tree {
     }
 
     fn lower_root(&mut self) {
-        while let Node::Inner(inner) = &*self.root.node {
+        while let TreeNode::Inner(inner) = &*self.root.node {
             match inner.children.as_slice() {
-                [] => self.root = Child::new(Node::Leaf(Leaf::default())),
+                [] => self.root = Child::new(TreeNode::Leaf(Leaf::default())),
                 [only] => self.root = only.clone(),
                 _ => break,
             }
@@ -56,8 +56,8 @@ fn next_prunable<'a>(
         return None;
     }
     match &*child.node {
-        Node::Leaf(leaf) => Some((leaf, upper)),
-        Node::Inner(inner) => (inner.child_of(from)..inner.children.len()).find_map(|at| {
+        TreeNode::Leaf(leaf) => Some((leaf, upper)),
+        TreeNode::Inner(inner) => (inner.child_of(from)..inner.children.len()).find_map(|at| {
             let last = at + 1 == inner.children.len();
             let upper = if last {
                 upper
@@ -73,8 +73,8 @@ fn next_prunable<'a>(
 fn replace(child: &mut Child, key: &[u8], leaf: Leaf, limits: &StoreLimits) {
     let node = Arc::make_mut(&mut child.node);
     match node {
-        Node::Leaf(old) => *old = leaf,
-        Node::Inner(inner) => {
+        TreeNode::Leaf(old) => *old = leaf,
+        TreeNode::Inner(inner) => {
             let at = inner.child_of(key);
             replace(&mut inner.children[at], key, leaf, limits);
             inner.rebalance(at, limits);
@@ -86,7 +86,7 @@ fn replace(child: &mut Child, key: &[u8], leaf: Leaf, limits: &StoreLimits) {
     };
 }
 
-impl Node {
+impl TreeNode {
     fn is_empty(&self) -> bool {
         match self {
             Self::Leaf(leaf) => leaf.len() == 0,
@@ -122,13 +122,13 @@ impl Inner {
             return false;
         };
         let joined = match (&*self.children[at].node, &*right.node) {
-            (Node::Leaf(left), Node::Leaf(right)) => {
+            (TreeNode::Leaf(left), TreeNode::Leaf(right)) => {
                 let mut left = left.clone();
-                left.join(right, limits).then_some(Node::Leaf(left))
+                left.join(right, limits).then_some(TreeNode::Leaf(left))
             }
-            (Node::Inner(left), Node::Inner(right)) => left
+            (TreeNode::Inner(left), TreeNode::Inner(right)) => left
                 .joined(self.separators.get(at), right, limits)
-                .map(Node::Inner),
+                .map(TreeNode::Inner),
             _ => None,
         };
         let Some(joined) = joined else {

@@ -19,7 +19,7 @@ use etcd_base::pb::inspectpb::Usage;
 use etcd_base::types::Revision;
 
 #[derive(Clone)]
-pub(super) enum Node {
+pub(super) enum TreeNode {
     Leaf(Leaf),
     Inner(Inner),
 }
@@ -34,7 +34,7 @@ pub(super) struct Inner {
 
 #[derive(Clone)]
 pub(super) struct Child {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<TreeNode>,
     pub(super) summary: Summary,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Tree {
 }
 
 impl Child {
-    pub(super) fn new(node: Node) -> Self {
+    pub(super) fn new(node: TreeNode) -> Self {
         Self {
             summary: node.summary(),
             node: Arc::new(node),
@@ -54,7 +54,7 @@ impl Child {
     }
 }
 
-impl Node {
+impl TreeNode {
     pub(super) fn summary(&self) -> Summary {
         match self {
             Self::Leaf(leaf) => leaf.summary(),
@@ -98,7 +98,7 @@ struct Put {
 impl Tree {
     pub(super) fn new(limits: &'static StoreLimits) -> Self {
         Self {
-            root: Child::new(Node::Leaf(Leaf::default())),
+            root: Child::new(TreeNode::Leaf(Leaf::default())),
             limits,
         }
     }
@@ -138,8 +138,8 @@ impl Tree {
         let mut node = &self.root.node;
         loop {
             match &**node {
-                Node::Leaf(leaf) => return leaf,
-                Node::Inner(inner) => node = &inner.children[inner.child_of(key)].node,
+                TreeNode::Leaf(leaf) => return leaf,
+                TreeNode::Inner(inner) => node = &inner.children[inner.child_of(key)].node,
             }
         }
     }
@@ -242,7 +242,7 @@ impl Tree {
             let left = std::mem::replace(&mut self.root, right.clone());
             let mut separators = Keys::default();
             separators.insert(0, &key);
-            self.root = Child::new(Node::Inner(Inner {
+            self.root = Child::new(TreeNode::Inner(Inner {
                 children: vec![left, right],
                 separators,
             }));
@@ -259,8 +259,8 @@ fn put(
 ) -> Put {
     let node = Arc::make_mut(&mut child.node);
     match node {
-        Node::Leaf(leaf) => put_in_leaf(leaf, &mut child.summary, key, make, limits),
-        Node::Inner(inner) => {
+        TreeNode::Leaf(leaf) => put_in_leaf(leaf, &mut child.summary, key, make, limits),
+        TreeNode::Inner(inner) => {
             let at = inner.child_of(key);
             let before = inner.children[at].summary;
             let mut put = put(&mut inner.children[at], key, make, limits);
@@ -316,7 +316,7 @@ fn put_in_leaf(
         }
         let last = leaf.keys().get(leaf.len() - 1);
         let between = separator(last, right.keys().get(0));
-        (between, Child::new(Node::Leaf(right)))
+        (between, Child::new(TreeNode::Leaf(right)))
     });
     if split.is_none() {
         leaf.insert(at, key, head, limits);
@@ -343,7 +343,7 @@ fn split_inner(inner: &mut Inner, append: bool) -> (Vec<u8>, Child) {
         children,
         separators,
     };
-    (between, Child::new(Node::Inner(right)))
+    (between, Child::new(TreeNode::Inner(right)))
 }
 
 /// The indices of a range's keys in a leaf.
@@ -360,12 +360,12 @@ fn slots(leaf: &Leaf, range: &KeyRange<'_>) -> std::ops::Range<usize> {
     place(range.start)..end
 }
 
-fn count(node: &Node, range: &KeyRange<'_>, main: i64) -> u64 {
+fn count(node: &TreeNode, range: &KeyRange<'_>, main: i64) -> u64 {
     match node {
-        Node::Leaf(leaf) => slots(leaf, range)
+        TreeNode::Leaf(leaf) => slots(leaf, range)
             .filter(|&at| leaf.found(at, main).is_some())
             .count() as u64,
-        Node::Inner(inner) => {
+        TreeNode::Inner(inner) => {
             let some = inner.children_of(range);
             some.clone()
                 .map(|at| match &inner.children[at] {
@@ -385,10 +385,15 @@ fn is_inside(at: usize, some: &std::ops::RangeInclusive<usize>, range: &KeyRange
     at > *some.start() && (at < *some.end() || range.upper() == Bound::Unbounded)
 }
 
-fn add_up(node: &Node, range: &KeyRange<'_>, of_key: fn(&Leaf, usize) -> Usage, sum: &mut Usage) {
+fn add_up(
+    node: &TreeNode,
+    range: &KeyRange<'_>,
+    of_key: fn(&Leaf, usize) -> Usage,
+    sum: &mut Usage,
+) {
     match node {
-        Node::Leaf(leaf) => slots(leaf, range).for_each(|at| sum.add(of_key(leaf, at))),
-        Node::Inner(inner) => {
+        TreeNode::Leaf(leaf) => slots(leaf, range).for_each(|at| sum.add(of_key(leaf, at))),
+        TreeNode::Inner(inner) => {
             let some = inner.children_of(range);
             for at in some.clone() {
                 let child = &inner.children[at];
@@ -402,10 +407,10 @@ fn add_up(node: &Node, range: &KeyRange<'_>, of_key: fn(&Leaf, usize) -> Usage, 
     }
 }
 
-fn add_up_at(node: &Node, range: &KeyRange<'_>, main: i64, sum: &mut Usage) {
+fn add_up_at(node: &TreeNode, range: &KeyRange<'_>, main: i64, sum: &mut Usage) {
     let inner = match node {
-        Node::Inner(inner) => inner,
-        Node::Leaf(leaf) => {
+        TreeNode::Inner(inner) => inner,
+        TreeNode::Leaf(leaf) => {
             for found in slots(leaf, range).filter_map(|at| leaf.found(at, main)) {
                 sum.keys += 1;
                 sum.live_bytes += u64::from(found.record_bytes);
@@ -438,15 +443,15 @@ fn add_up_at(node: &Node, range: &KeyRange<'_>, main: i64, sum: &mut Usage) {
 fn changed_leaves(child: &Child, range: &KeyRange<'_>, main: i64, leaves_max: u64) -> u64 {
     match &*child.node {
         _ if child.summary.newest <= main || leaves_max == 0 => 0,
-        Node::Leaf(_) => 1,
-        Node::Inner(inner) => inner.children_of(range).fold(0, |leaves, at| {
+        TreeNode::Leaf(_) => 1,
+        TreeNode::Inner(inner) => inner.children_of(range).fold(0, |leaves, at| {
             leaves + changed_leaves(&inner.children[at], range, main, leaves_max - leaves)
         }),
     }
 }
 
 fn reach<'a>(
-    node: &'a Node,
+    node: &'a TreeNode,
     range: &KeyRange<'_>,
     measure: fn(&Usage) -> u64,
     left: &mut u64,
@@ -458,11 +463,11 @@ fn reach<'a>(
         is_passed
     };
     match node {
-        Node::Leaf(leaf) => {
+        TreeNode::Leaf(leaf) => {
             let found = slots(leaf, range).find(|at| !pass(&leaf.usage(*at), left));
             found.map(|at| leaf.keys().get(at))
         }
-        Node::Inner(inner) => {
+        TreeNode::Inner(inner) => {
             let some = inner.children_of(range);
             some.clone().find_map(|at| {
                 let child = &inner.children[at];
@@ -476,14 +481,14 @@ fn reach<'a>(
 }
 
 fn walk<'a, B>(
-    node: &'a Node,
+    node: &'a TreeNode,
     range: &KeyRange<'_>,
     main: i64,
     skip: &mut u64,
     visit: &mut impl FnMut(Found<'a>) -> ControlFlow<B>,
 ) -> ControlFlow<B> {
     match node {
-        Node::Leaf(leaf) => {
+        TreeNode::Leaf(leaf) => {
             for found in slots(leaf, range).filter_map(|at| leaf.found(at, main)) {
                 match skip.checked_sub(1) {
                     Some(less) => *skip = less,
@@ -491,7 +496,7 @@ fn walk<'a, B>(
                 }
             }
         }
-        Node::Inner(inner) => {
+        TreeNode::Inner(inner) => {
             let some = inner.children_of(range);
             for at in some.clone() {
                 let child = &inner.children[at];
@@ -518,14 +523,14 @@ fn walk_changed<'a, B>(
         return ControlFlow::Continue(());
     }
     match &*child.node {
-        Node::Leaf(leaf) => {
+        TreeNode::Leaf(leaf) => {
             for at in slots(leaf, range) {
                 if leaf.head(at).revision.main >= from {
                     visit(leaf, at)?;
                 }
             }
         }
-        Node::Inner(inner) => {
+        TreeNode::Inner(inner) => {
             for at in inner.children_of(range) {
                 walk_changed(&inner.children[at], range, from, visit)?;
             }

@@ -37,7 +37,7 @@ use super::failover::{Failover, HEAD_START_TICKS};
 use super::lines::{LineKind, LineLevel, Lines};
 use super::links::{Connectivity, Links};
 use super::log::Log;
-use super::node::Node;
+use super::node::RaftAdapter;
 use super::output::{Output, Role, SoftState, Watermarks, Write};
 use super::preference::Preference;
 use super::reads::{self, Reads};
@@ -71,7 +71,7 @@ struct CatchUp {
 /// See the module `raft`.
 pub struct Core {
     config: Config,
-    node: Node,
+    node: RaftAdapter,
     lines: Lines,
     reads: Reads,
     failover: Failover,
@@ -120,7 +120,7 @@ impl Core {
         let lines = Lines::new(config.id);
         lines.configuration(&conf_state);
         let log = Log::new((hard_state.clone(), conf_state.clone()), snapshot, &entries);
-        let node = Node::new(&config, delivered, log, &lines)?;
+        let node = RaftAdapter::new(&config, delivered, log, &lines)?;
         let members: Vec<_> = conf_state
             .voters
             .iter()

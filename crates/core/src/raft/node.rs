@@ -1,4 +1,4 @@
-//! [`Node`]: the adapter for the `raft` crate's `RawNode`, and the only code that accesses its internals.
+//! [`RaftAdapter`]: the adapter for the `raft` crate's `RawNode`, and the only code that accesses its internals.
 //!
 //! Many of them are public but undocumented. `node/tests.rs` has a test for each assumption about
 //! them.
@@ -45,7 +45,7 @@ impl Progress {
 /// Work from `raft`. The snapshot and the entries are already in the [`Log`].
 #[derive(Default)]
 pub(super) struct Ready {
-    /// For [`Node::on_persisted`].
+    /// For [`RaftAdapter::on_persisted`].
     pub(super) number: u64,
     pub(super) must_sync: bool,
     pub(super) snapshot: Option<Snapshot>,
@@ -57,7 +57,7 @@ pub(super) struct Ready {
 }
 
 /// See the module documentation.
-pub(super) struct Node {
+pub(super) struct RaftAdapter {
     raw: RawNode<Log>,
     /// Number of the latest [`Ready`].
     newest: u64,
@@ -71,7 +71,7 @@ pub(super) struct Node {
     inflight_messages_max: usize,
 }
 
-impl Node {
+impl RaftAdapter {
     pub(super) fn new(
         config: &Config,
         applied: u64,

@@ -8,7 +8,7 @@ use twox_hash::XxHash3_128;
 use super::StoreError;
 use super::blocks::{read_header, read_raw};
 use super::page_layout::leaf_content;
-use super::pages::{Node, Page, Pages, Tree, catalog};
+use super::pages::{Page, PageContent, Pages, Tree, catalog};
 use etcd_base::disk::{BLOCK_BYTES, DiskFile};
 
 /// The offset of the flags in redb's header, and the flag that is set while redb has the file open.
@@ -81,19 +81,19 @@ fn verify_branches(pages: &Pages, tree: &Tree) -> Result<Vec<Page>, StoreError> 
         let mut rest = std::mem::take(&mut level).into_iter();
         while let Some(page) = rest.next() {
             match verify_page(pages, page, tree)? {
-                Node::Branch(children, _) => level.extend(children),
+                PageContent::Branch(children, _) => level.extend(children),
                 // All leaves have the same depth.
-                Node::Leaf(_) => return Ok(rest.collect()),
-                Node::Lost { .. } => {}
+                PageContent::Leaf(_) => return Ok(rest.collect()),
+                PageContent::Lost { .. } => {}
             }
         }
     }
     Ok(level)
 }
 
-fn verify_page(pages: &Pages, page: Page, tree: &Tree) -> Result<Node, StoreError> {
+fn verify_page(pages: &Pages, page: Page, tree: &Tree) -> Result<PageContent, StoreError> {
     match pages.node(page, tree.widths)? {
-        Node::Lost {
+        PageContent::Lost {
             is_corrupt: false, ..
         } => Err(pages.corrupt(
             "it has pages of several checkpoints, like a copy of a running member's database",

@@ -41,7 +41,7 @@ pub(super) struct Tree {
     pub(super) widths: Widths,
 }
 
-pub(super) enum Node {
+pub(super) enum PageContent {
     Leaf(Vec<LeafEntry>),
     /// The children, and the keys that separate them.
     Branch(Vec<Page>, Vec<Bytes>),
@@ -148,16 +148,16 @@ impl Pages {
         Ok((content.into(), is_intact))
     }
 
-    pub(super) fn node(&self, page: Page, widths: Widths) -> Result<Node, StoreError> {
+    pub(super) fn node(&self, page: Page, widths: Widths) -> Result<PageContent, StoreError> {
         let (content, is_intact) = self.read(page.first, page.blocks)?;
-        let matches = |(_, end): &(Node, usize)| {
+        let matches = |(_, end): &(PageContent, usize)| {
             page.checksum.map_or(is_intact, |checksum| {
                 checksum == XxHash3_128::oneshot(&content[..*end])
             })
         };
         Ok(match parse(&content, widths).filter(matches) {
             Some((node, _)) => node,
-            None => Node::Lost {
+            None => PageContent::Lost {
                 content,
                 is_corrupt: !is_intact,
             },
@@ -168,12 +168,12 @@ impl Pages {
     pub(super) fn walk(
         &self,
         tree: Tree,
-        mut visit: impl FnMut(Page, Node, KeyRange),
+        mut visit: impl FnMut(Page, PageContent, KeyRange),
     ) -> Result<(), StoreError> {
         let mut stack = Vec::from_iter(tree.root.map(|root| (root, KeyRange::default())));
         while let Some((page, range)) = stack.pop() {
             let node = self.node(page, tree.widths)?;
-            if let Node::Branch(children, keys) = &node {
+            if let PageContent::Branch(children, keys) = &node {
                 for (at, child) in children.iter().enumerate().rev() {
                     let after = at.checked_sub(1).map(|at| &keys[at]).or(range.0.as_ref());
                     let up_to = keys.get(at).or(range.1.as_ref());
@@ -195,9 +195,9 @@ impl Pages {
         self.walk(tree, |page, node, _| {
             reached.push(page);
             match node {
-                Node::Leaf(pairs) => all.extend(pairs),
-                Node::Branch(..) => {}
-                Node::Lost { .. } => is_complete = false,
+                PageContent::Leaf(pairs) => all.extend(pairs),
+                PageContent::Branch(..) => {}
+                PageContent::Lost { .. } => is_complete = false,
             }
         })?;
         Ok(is_complete.then_some(all))
@@ -208,9 +208,9 @@ impl Pages {
         let mut next = tree.root;
         while let Some(page) = next {
             next = match self.node(page, tree.widths)? {
-                Node::Leaf(mut pairs) => return Ok(pairs.pop().map(|(key, _)| key)),
-                Node::Branch(mut children, _) => children.pop(),
-                Node::Lost { .. } => None,
+                PageContent::Leaf(mut pairs) => return Ok(pairs.pop().map(|(key, _)| key)),
+                PageContent::Branch(mut children, _) => children.pop(),
+                PageContent::Lost { .. } => None,
             };
         }
         Ok(None)
@@ -221,7 +221,7 @@ impl Pages {
     pub(super) fn leads_to(&self, tree: Tree, key: &[u8], block: u64) -> Result<bool, StoreError> {
         let (mut next, mut sibling) = (tree.root, None);
         while let Some(page) = next.filter(|it| it.first != block) {
-            let Node::Branch(children, keys) = self.node(page, tree.widths)? else {
+            let PageContent::Branch(children, keys) = self.node(page, tree.widths)? else {
                 return Ok(false);
             };
             let at = keys.partition_point(|it| it[..] < *key);
@@ -231,7 +231,7 @@ impl Pages {
         if let Some(sibling) = sibling {
             return Ok(!matches!(
                 self.node(sibling, tree.widths)?,
-                Node::Branch(..)
+                PageContent::Branch(..)
             ));
         }
         let (content, _) = self.read(block, 1)?;
@@ -356,7 +356,10 @@ pub(super) fn catalog(pairs: Vec<LeafEntry>) -> Option<Catalog> {
 }
 
 /// Decodes a page, and returns the length that its checksum covers.
-pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(Node, usize)> {
+pub(super) fn parse(
+    page: &Bytes,
+    (key_width, value_width): Widths,
+) -> Option<(PageContent, usize)> {
     let (kind, count) = page_header(page)?;
     let ends_bytes = |width: Option<usize>| if width.is_none() { 4 * count } else { 0 };
     let parts = |width, ends_at, mut end| {
@@ -373,7 +376,10 @@ pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(N
             let (keys, end) = parts(key_width, 4, value_ends_at + ends_bytes(value_width))?;
             let (values, _) = parts(value_width, value_ends_at, end)?;
             let end = leaf_content(page, (key_width, value_width))?.len();
-            Some((Node::Leaf(keys.into_iter().zip(values).collect()), end))
+            Some((
+                PageContent::Leaf(keys.into_iter().zip(values).collect()),
+                end,
+            ))
         }
         BRANCH if count > 0 => {
             let ends_at = 8 + 24 * (count + 1);
@@ -381,7 +387,7 @@ pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(N
             let children = (0..=count)
                 .map(|at| child(page, at))
                 .collect::<Option<_>>()?;
-            Some((Node::Branch(children, keys), end))
+            Some((PageContent::Branch(children, keys), end))
         }
         _ => None,
     }

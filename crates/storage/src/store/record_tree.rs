@@ -19,7 +19,7 @@ use redb::{ReadTransaction, TableHandle};
 use super::blocks::BlockFile;
 use super::branch::BRANCH;
 use super::page_layout::{LEAF, page_header, u32_at};
-use super::pages::{Commit, Node, Page, catalog, child, parse};
+use super::pages::{Commit, Page, PageContent, catalog, child, parse};
 use super::schema::{RECORDS, REVISION_KEY_BYTES, RevisionKey, decode_record, revision_key};
 use etcd_base::disk::BLOCK_BYTES;
 use etcd_base::types::Revision;
@@ -163,7 +163,8 @@ impl RecordTree {
             return Some(root);
         }
         // The four tables fit in one leaf.
-        let (Node::Leaf(pairs), _) = parse(&read_page(file, tables.root?)?, tables.widths)? else {
+        let (PageContent::Leaf(pairs), _) = parse(&read_page(file, tables.root?)?, tables.widths)?
+        else {
             return None;
         };
         let page = catalog(pairs)?.get(RECORDS.name().as_bytes())?.root?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::StoreError;
-use super::pages::{Node, Pages, catalog, parse};
+use super::pages::{PageContent, Pages, catalog, parse};
 use super::schema::REVISION_KEY_BYTES;
 use etcd_base::disk::DiskFile;
 
@@ -28,7 +28,7 @@ fn may_belong(pages: &Pages, block: u64, leaf: &[u8]) -> Result<bool, StoreError
         &Bytes::copy_from_slice(leaf),
         (Some(REVISION_KEY_BYTES), None),
     );
-    let (Some(commit), Some((Node::Leaf(pairs), _))) = (pages.last_commit()?, leaf) else {
+    let (Some(commit), Some((PageContent::Leaf(pairs), _))) = (pages.last_commit()?, leaf) else {
         return Ok(false);
     };
     let tables = pages.pairs(commit.data, &mut Vec::new())?.and_then(catalog);

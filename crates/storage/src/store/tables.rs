@@ -10,7 +10,8 @@ use super::StoreError;
 use super::loaded::{Loaded, bucket_row, loaded_of};
 use super::page_layout::LEAF;
 use super::pages::{
-    Catalog, Commit, KeyRange, LeafEntry, Node, Page, Pages, Tree, Widths, catalog, parse, u64_at,
+    Catalog, Commit, KeyRange, LeafEntry, Page, PageContent, Pages, Tree, Widths, catalog, parse,
+    u64_at,
 };
 use super::salvage::intact_records;
 use super::schema::{
@@ -45,7 +46,7 @@ impl Table {
         self.leaves
             .iter()
             .flat_map(move |leaf| match pages.node(*leaf, self.widths) {
-                Ok(Node::Leaf(pairs)) => pairs.into_iter().map(Ok).collect(),
+                Ok(PageContent::Leaf(pairs)) => pairs.into_iter().map(Ok).collect(),
                 Ok(_) => vec![Err(pages.corrupt("a page has changed while it was read"))],
                 Err(error) => vec![Err(error)],
             })
@@ -96,11 +97,11 @@ impl Tables {
             return Ok(None);
         };
         let (mut tables, has_catalog) = match pages.node(root, commit.data.widths)? {
-            Node::Leaf(pairs) => match catalog(pairs).as_ref().and_then(trees) {
+            PageContent::Leaf(pairs) => match catalog(pairs).as_ref().and_then(trees) {
                 Some(trees) => (Self::walk(pages, trees)?, true),
                 None => return Ok(None),
             },
-            Node::Lost {
+            PageContent::Lost {
                 is_corrupt: true, ..
             } => (Self::unknown(), false),
             _ => return Ok(None),
@@ -136,7 +137,7 @@ impl Tables {
         for block in 0..pages.blocks {
             let (content, is_block_intact) = pages.read_any(block)?;
             is_intact &= is_block_intact;
-            let Some((Node::Leaf(pairs), _)) = parse(&content, (None, None)) else {
+            let Some((PageContent::Leaf(pairs), _)) = parse(&content, (None, None)) else {
                 continue;
             };
             let Some(trees @ [about, buckets, records, rows]) =
@@ -207,12 +208,12 @@ impl Tables {
             pages.walk(tree, |page, node, range| {
                 tables.reached.push(page);
                 match node {
-                    Node::Leaf(pairs) => {
+                    PageContent::Leaf(pairs) => {
                         table.found += pairs.len() as u64;
                         table.leaves.push(page);
                     }
-                    Node::Branch(..) => {}
-                    Node::Lost {
+                    PageContent::Branch(..) => {}
+                    PageContent::Lost {
                         content,
                         is_corrupt,
                     } => {
@@ -311,7 +312,9 @@ fn identify(page: &Bytes) -> Option<(usize, Vec<LeafEntry>)> {
         },
     ];
     (0..tests.len()).find_map(|table| match parse(page, WIDTHS[table])? {
-        (Node::Leaf(pairs), _) if pairs.is_sorted() && tests[table](&pairs) => Some((table, pairs)),
+        (PageContent::Leaf(pairs), _) if pairs.is_sorted() && tests[table](&pairs) => {
+            Some((table, pairs))
+        }
         _ => None,
     })
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tonic::Status;
 
-use crate::rpc::server::Server;
+use crate::rpc::services::Services;
 use etcd_base::pb::inspectpb::{HostState, HostsRequest, HostsResponse};
 use etcd_http::grpc::Context;
 
@@ -16,7 +16,7 @@ const RELEASE: &str = "etcd_server_build_info{release=\"";
 const EXPIRY: &str = "etcd_tls_certificate_expiry_timestamp_seconds{";
 const OWN_USAGES: [&str; 2] = ["usage=\"client\"}", "usage=\"peer\"}"];
 
-impl Server {
+impl Services {
     pub(in crate::rpc) async fn hosts(
         &self,
         context: &Context,

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use tonic::Status;
 
-use crate::rpc::server::Server;
+use crate::rpc::services::Services;
 use etcd_base::pb::inspectpb::{Lease, LeasesRequest, LeasesResponse};
 use etcd_base::types::LeaseId;
 use etcd_core::auth::{Access, Caller};
@@ -23,7 +23,7 @@ struct Listed {
     ttl_seconds: i64,
 }
 
-impl Server {
+impl Services {
     /// Lists leases whose keys the caller may read.
     pub(in crate::rpc) async fn leases(
         &self,

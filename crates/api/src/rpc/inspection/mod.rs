@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use tonic::Status;
 
-use super::server::Server;
+use super::services::Services;
 use crate::rpc::status;
 use etcd_base::keys::ALL_KEYS;
 use etcd_base::pb::inspectpb::{
@@ -29,7 +29,7 @@ use etcd_http::grpc::Context;
 /// After this time a search responds with what it has found so far.
 const SEARCH_TIME: Duration = Duration::from_millis(50);
 
-impl Server {
+impl Services {
     pub(super) async fn usage(
         &self,
         context: &Context,

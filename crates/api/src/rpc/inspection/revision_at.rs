@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::revision_search::RevisionSearch;
 use crate::rpc::sampler;
-use crate::rpc::server::Server;
+use crate::rpc::services::Services;
 use crate::rpc::status;
 use etcd_base::pb::inspectpb::{RevisionAtRequest, RevisionAtResponse};
 use etcd_core::auth::Access;
@@ -24,7 +24,7 @@ const STEP_BYTES: usize = 1 << 20;
 const LOG_PAUSE: Duration = Duration::from_millis(20);
 const LOG_PAUSES_MAX: u32 = 50;
 
-impl Server {
+impl Services {
     pub(in crate::rpc) async fn revision_at(
         &self,
         context: &Context,

@@ -2,7 +2,7 @@
 
 use tonic::Status;
 
-use crate::rpc::server::Server;
+use crate::rpc::services::Services;
 use crate::rpc::status;
 use etcd_base::keys::prefix_end;
 use etcd_base::pb::inspectpb::{
@@ -11,7 +11,7 @@ use etcd_base::pb::inspectpb::{
 use etcd_core::auth::{Access, Caller};
 use etcd_http::grpc::Context;
 
-impl Server {
+impl Services {
     pub(in crate::rpc) async fn clients(
         &self,
         context: &Context,

@@ -71,7 +71,7 @@ async fn must(world: &TestMember, user: &User, route: &str, request: Value) {
 }
 
 fn revision(world: &TestMember) -> u64 {
-    world.services.server.node.view().auth.revision()
+    world.router.services.node.view().auth.revision()
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn permissions_of_a_role_are_listed_as_in_etcd() {
                 ),
             };
             must(world, &root, route, request).await;
-            let role = world.services.server.node.view().auth.role("s").unwrap();
+            let role = world.router.services.node.view().auth.role("s").unwrap();
             let shown = role.iter().map(|permission| {
                 let [key, end] = [&permission.key, &permission.range_end]
                     .map(|key| std::str::from_utf8(key).unwrap());

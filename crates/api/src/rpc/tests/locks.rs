@@ -36,7 +36,7 @@ fn start<R: Message + Default + 'static>(
     path: &str,
     request: &impl Message,
 ) -> Call<R> {
-    let response = world.services.call(
+    let response = world.router.call(
         Default::default(),
         None,
         with_token(user, asked(path, request)),
@@ -78,7 +78,7 @@ async fn grant(world: &TestMember, user: &User, leases: std::ops::RangeInclusive
 /// Waits until this many keys exist.
 async fn until_keys(world: &TestMember, count: u64) {
     let counted = async {
-        while world.services.server.node.view().mvcc.live_count() != count {
+        while world.router.services.node.view().mvcc.live_count() != count {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
@@ -117,7 +117,7 @@ fn a_lock_is_granted_in_order_and_skips_cancelled_waiters() {
 /// Waits until the store has reached this revision.
 async fn until_revision(world: &TestMember, revision: i64) {
     let reached = async {
-        while world.services.server.node.view().mvcc.revision() < revision {
+        while world.router.services.node.view().mvcc.revision() < revision {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
@@ -142,7 +142,7 @@ async fn repeated_call(world: &TestMember) -> [Call<LockResponse>; 2] {
 fn an_abandoned_call_leaves_the_key_to_its_repetition() {
     run(async |world| {
         let [first, second] = repeated_call(world).await;
-        let node = &world.services.server.node;
+        let node = &world.router.services.node;
         let applied = node.view().applied_index;
         first.abort();
         while node.view().applied_index == applied {
@@ -169,7 +169,7 @@ fn a_winner_takes_its_key_back_from_a_repetition() {
         let [first, _second] = repeated_call(world).await;
         unlock(world, &User::anonymous(), "l/1").await;
         let won = end(first).await.unwrap().header.unwrap().revision;
-        assert_eq!(world.services.server.node.view().mvcc.revision(), won + 1);
+        assert_eq!(world.router.services.node.view().mvcc.revision(), won + 1);
     });
 }
 
@@ -218,7 +218,7 @@ fn joining_a_queue_requires_read_permission() {
     run(async |world| {
         grant(world, &User::anonymous(), 2..=2).await;
         let (_, user) = root_and(world, "s", &[(Readwrite, "l/2", "")]).await;
-        let revision = || world.services.server.node.view().mvcc.revision();
+        let revision = || world.router.services.node.view().mvcc.revision();
         let before = revision();
         let rejected = Err("etcdserver: permission denied".to_owned());
         assert_eq!(end(lock(world, &user, 2)).await, rejected);

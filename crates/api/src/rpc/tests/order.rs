@@ -41,7 +41,7 @@ async fn start(
     request: &impl prost::Message,
 ) -> Call {
     let request = asked(&format!("/etcdserverpb.KV/{method}"), request);
-    let call = world.services.call(connection.clone(), None, request);
+    let call = world.router.call(connection.clone(), None, request);
     let mut call: Call =
         Box::pin(async { assert_eq!(call.await.headers().get("grpc-status"), None) });
     assert!(poll!(&mut call).is_pending());

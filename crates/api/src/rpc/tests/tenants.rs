@@ -169,7 +169,7 @@ async fn audited(world: &TestMember, filter: AuditFilter, calls: impl AsyncFnOnc
         filter,
         AuditSink::open(&AuditOutput::File(path.clone())).unwrap(),
     );
-    world.services.audit_with(audit.clone());
+    world.router.audit_with(audit.clone());
     calls().await;
     audit.close();
     records(&path)

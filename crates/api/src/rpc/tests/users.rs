@@ -6,7 +6,7 @@ use http_body_util::BodyExt;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use super::{Limits, Sent, Services, TestMember, TokenKind, framed, run, unframed};
+use super::{Limits, Router, Sent, TestMember, TokenKind, framed, run, unframed};
 use crate::rpc::routes::RPCS;
 use etcd_base::pb::authpb;
 use etcd_base::pb::authpb::permission::Type::{self, Read, Readwrite, Write};
@@ -259,8 +259,8 @@ fn leases_expire_regardless_of_permissions_and_require_write_access() {
         assert_eq!(kept.await, denied);
         // The member revokes expired leases regardless of permissions.
         while world
+            .router
             .services
-            .server
             .node
             .leases
             .time_to_live(etcd_base::types::LeaseId(6))
@@ -269,7 +269,7 @@ fn leases_expire_regardless_of_permissions_and_require_write_access() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
         assert_eq!(user.reads(world, "k").await, fine());
-        let view = world.services.server.node.view();
+        let view = world.router.services.node.view();
         assert_eq!(view.mvcc.live_count(), 1, "z is left");
     });
 }
@@ -397,7 +397,7 @@ fn a_certificate_identifies_its_user_unless_there_is_a_token() {
             drop(sender);
             let http = http.body(Sent(receiver)).unwrap();
             let response = world
-                .services
+                .router
                 .call(Default::default(), Some(name.into()), http)
                 .await;
             let (parts, body) = response.into_parts();
@@ -432,10 +432,10 @@ fn a_signed_token_gives_access_until_users_or_roles_change() {
         let option = format!("jwt,sign-method=HS256,priv-key={}", key.path().display());
         let limits = Limits {
             token_kind: TokenKind::from_option(&option).unwrap(),
-            ..world.services.server.limits.clone()
+            ..world.router.services.limits.clone()
         };
-        let server = &world.services.server;
-        let signed = Services::new(server.node.clone(), limits, server.streams_end.clone());
+        let services = &world.router.services;
+        let signed = Router::new(services.node.clone(), limits, services.streams_end.clone());
         let call = async |user: &User, method: &str, request: Bytes| {
             let path = format!("/etcdserverpb.{method}");
             let mut http = Request::post(path).header("content-type", "application/grpc");

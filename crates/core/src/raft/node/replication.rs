@@ -8,7 +8,7 @@
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, Message, MessageType};
 
-use super::{Node, Progress};
+use super::{Progress, RaftAdapter};
 use crate::raft::output::{ProgressState, Role};
 
 /// A probe is repeated with this much of its entries: whole copies would fill a slow link.
@@ -17,7 +17,7 @@ const REPEATED_ENTRY_BYTES_MAX: usize = 1 << 10;
 /// would overflow the transport's queue, after which it sends everything again.
 const WINDOW_BYTES: u64 = 32 << 20;
 
-impl Node {
+impl RaftAdapter {
     pub(super) fn step_corrected(&mut self, message: Message) -> ::raft::Result<()> {
         let is_current = self.role() == Role::Leader && message.term == self.term();
         let Some(progress) = self.progress(message.from).filter(|_| is_current) else {

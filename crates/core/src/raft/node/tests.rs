@@ -6,20 +6,21 @@ use raft_proto::eraftpb::MessageType::{self, *};
 use super::*;
 use crate::raft::fixtures::{append, members, message, snapshot};
 
-fn follower() -> Node {
+fn follower() -> RaftAdapter {
     let log = Log::new(
         (HardState::default(), members(&[1, 2, 3], &[])),
         (0, 0),
         &[],
     );
-    let mut node = Node::new(&Config::new(1, 1), 0, log, &Lines::new(1)).expect("a sound state");
+    let mut node =
+        RaftAdapter::new(&Config::new(1, 1), 0, log, &Lines::new(1)).expect("a sound state");
     step(&mut node, append(1, (0, 0), &[1], 0));
     sync(&mut node);
     node
 }
 
 /// Leads term 2, and has sent entry 2 as a probe.
-fn leader() -> Node {
+fn leader() -> RaftAdapter {
     let mut node = follower();
     node.campaign([message(MsgRequestPreVoteResponse, 2)].into_iter());
     sync(&mut node);
@@ -28,24 +29,24 @@ fn leader() -> Node {
     node
 }
 
-fn step(node: &mut Node, message: Message) {
+fn step(node: &mut RaftAdapter, message: Message) {
     node.step(message).expect("a sound message");
 }
 
-fn sync(node: &mut Node) -> Ready {
+fn sync(node: &mut RaftAdapter) -> Ready {
     let ready = node.take_ready();
     node.on_persisted(ready.number);
     ready
 }
 
-fn sent_to(node: &mut Node, id: u64) -> Vec<MessageType> {
+fn sent_to(node: &mut RaftAdapter, id: u64) -> Vec<MessageType> {
     node.take_messages_to(id)
         .iter()
         .map(Message::get_msg_type)
         .collect()
 }
 
-fn acknowledge(node: &mut Node, index: u64) {
+fn acknowledge(node: &mut RaftAdapter, index: u64) {
     step(
         node,
         Message {

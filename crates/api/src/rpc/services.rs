@@ -87,8 +87,8 @@ impl ResponseSizes {
     }
 }
 
-/// State shared by all services.
-pub(super) struct Server {
+/// The methods of all gRPC services, and the state that they share.
+pub(super) struct Services {
     pub(super) node: NodeHandle,
     pub(super) limits: Limits,
     pub(super) sizes: ResponseSizes,
@@ -117,7 +117,7 @@ const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-impl Server {
+impl Services {
     pub(super) fn new(
         node: NodeHandle,
         limits: Limits,
@@ -147,12 +147,12 @@ impl Server {
         self.admit_if(context, "unary", false)
     }
 
-    /// [`Server::check_call`] for calls that learners also support.
+    /// [`Services::check_call`] for calls that learners also support.
     pub(super) fn admit_learner(&self, context: &Context) -> Result<(), Status> {
         self.admit_if(context, "unary", true)
     }
 
-    /// [`Server::check_call`] for calls that read replicas also support.
+    /// [`Services::check_call`] for calls that read replicas also support.
     pub(super) fn admit_replica(&self, context: &Context) -> Result<(), Status> {
         self.admit_if(context, "unary", self.node.is_read_replica())
     }
@@ -192,7 +192,7 @@ impl Server {
         )
     }
 
-    /// [`Server::leader_guard`] for streams without an end, which would keep their connections open
+    /// [`Services::leader_guard`] for streams without an end, which would keep their connections open
     /// when the member stops.
     pub(super) fn endless_guard(
         &self,
@@ -201,7 +201,7 @@ impl Server {
         or_stopped(self.streams_end.clone(), self.leader_guard(headers))
     }
 
-    /// [`Server::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can
+    /// [`Services::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can
     /// reach another member before its leases expire.
     pub(super) fn renewal_guard(
         &self,
@@ -221,7 +221,7 @@ impl Server {
         })
     }
 
-    /// [`Server::check_stream`] for keep-alives. A client whose stream was closed early must not
+    /// [`Services::check_stream`] for keep-alives. A client whose stream was closed early must not
     /// get `no leader` for its next one sooner than etcd would have closed the first (ADR 25).
     pub(super) fn admit_renewals(&self, context: &Context) -> Result<(), Status> {
         self.check_stream(context, false).map_err(|status| {
