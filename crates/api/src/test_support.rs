@@ -4,9 +4,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio_util::sync::CancellationToken;
 
-use crate::rpc::{Limits, ResponseSizes, Router, TokenKind};
+use crate::rpc::{Hooks, Limits, ResponseSizes, Router, TokenKind};
 use etcd_core::auth::Caller;
 use etcd_member::node::{Logins, Running, Settings, start};
 use etcd_member::test_support::{put, settings};
@@ -18,7 +17,7 @@ pub struct TestMember {
     /// The connection of calls that specify none.
     #[cfg(test)]
     pub(crate) connection: etcd_member::node::Connection,
-    _directory: tempfile::TempDir,
+    _directory: Option<tempfile::TempDir>,
 }
 
 impl TestMember {
@@ -60,18 +59,28 @@ impl TestMember {
             whole_bytes_max: 100_000,
             piece_bytes: 20_000,
         };
-        let router = Router::with_sizes(
-            running.handle.clone(),
-            limits,
-            sizes,
-            CancellationToken::new(),
-        );
+        let router = Router::with_sizes(running.handle.clone(), limits, sizes, Hooks::default());
         Self {
             running: Some(running),
             router,
             #[cfg(test)]
             connection: Default::default(),
-            _directory: directory,
+            _directory: Some(directory),
+        }
+    }
+
+    /// Further services of the same member, which audit their calls.
+    #[cfg(test)]
+    pub(crate) fn with_audit(&self, audit: std::sync::Arc<crate::rpc::Audit>) -> Self {
+        let hooks = Hooks {
+            audit: Some(audit),
+            ..Hooks::default()
+        };
+        Self {
+            running: None,
+            router: self.router.with_hooks(hooks),
+            connection: self.connection.clone(),
+            _directory: None,
         }
     }
 

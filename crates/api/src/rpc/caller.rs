@@ -119,7 +119,7 @@ impl Services {
     ) -> (Option<Box<Auditing<'a>>>, Q) {
         (
             self.audit
-                .get()
+                .as_ref()
                 .map(|audit| audit.begin(&context.meter, &request)),
             request,
         )
@@ -147,7 +147,7 @@ impl Services {
         request: &impl Audited,
         result: Result<&(), &Status>,
     ) {
-        if let Some(audit) = self.audit.get() {
+        if let Some(audit) = self.audit.as_ref() {
             audit
                 .begin(&credentials.meter, request)
                 .end(result, &self.node.view().auth);

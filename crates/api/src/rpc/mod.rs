@@ -50,9 +50,9 @@ pub use audit::{Audit, AuditFilter};
 pub(crate) use caller::token_user;
 pub use diagnose::Diagnose;
 pub use routes::Router;
-pub use services::Limits;
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use services::ResponseSizes;
+pub use services::{Hooks, Limits};
 #[cfg(any(test, feature = "fuzz"))]
 pub use tokens::verify_token;
 pub use tokens::{TokenKind, TokenOptionError};

@@ -8,11 +8,8 @@ use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
 use http::{Request, Response};
 use http_body::Body;
-use tokio_util::sync::CancellationToken;
 
-use super::audit::Audit;
-use super::diagnose::Diagnose;
-use super::services::{Limits, ResponseSizes, Services};
+use super::services::{Hooks, Limits, ResponseSizes, Services};
 use super::slow::{self, Slow};
 use etcd_core::auth::Right;
 use etcd_http::grpc::{
@@ -255,16 +252,15 @@ rpcs! {
 }
 
 impl Router {
-    /// `streams_end` ends all streams that would otherwise last as long as their clients.
-    pub fn new(node: NodeHandle, limits: Limits, streams_end: CancellationToken) -> Self {
-        Self::with_sizes(node, limits, ResponseSizes::PRODUCTION, streams_end)
+    pub fn new(node: NodeHandle, limits: Limits, hooks: Hooks) -> Self {
+        Self::with_sizes(node, limits, ResponseSizes::PRODUCTION, hooks)
     }
 
     pub(crate) fn with_sizes(
         node: NodeHandle,
         limits: Limits,
         sizes: ResponseSizes,
-        streams_end: CancellationToken,
+        hooks: Hooks,
     ) -> Self {
         let receive_bytes_max = limits.message_bytes_max();
         let counters = &metrics::global().grpc;
@@ -283,32 +279,25 @@ impl Router {
             services,
         };
         Self {
-            services: Arc::new(Services::new(node, limits, sizes, streams_end)),
+            services: Arc::new(Services::new(node, limits, sizes, hooks)),
             routes: Arc::new(routes),
         }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_hooks(&self, hooks: Hooks) -> Self {
+        let Services {
+            node,
+            limits,
+            sizes,
+            ..
+        } = &*self.services;
+        Self::with_sizes(node.clone(), limits.clone(), *sizes, hooks)
     }
 
     /// The paths of all methods.
     pub fn paths() -> Vec<&'static str> {
         RPCS.iter().map(|(_, path, ..)| *path).collect()
-    }
-
-    /// Sets the callback that runs the cluster diagnostics.
-    pub fn set_diagnose(&self, diagnose: Diagnose) {
-        // Set only once.
-        let _ = self.services.diagnose.set(diagnose);
-    }
-
-    /// Lets later keep-alive streams outlast the other streams, until `end` is cancelled.
-    pub fn end_keep_alives_with(&self, end: CancellationToken) {
-        // Set only once.
-        let _ = self.services.keep_alives_end.set(end);
-    }
-
-    /// Records calls from now on.
-    pub fn audit_with(&self, audit: Arc<Audit>) {
-        // Set only once.
-        let _ = self.services.audit.set(audit);
     }
 
     /// Samples metrics and revision timestamps for the console every few seconds, until streams

@@ -1,7 +1,7 @@
 //! Shared by all handlers: the member, limits, admission, response headers.
 
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
@@ -52,6 +52,19 @@ pub struct Limits {
     pub token_kind: TokenKind,
 }
 
+/// What the process provides to the services.
+#[derive(Default)]
+pub struct Hooks {
+    /// Ends streams and calls that would otherwise last as long as their clients.
+    pub streams_end: CancellationToken,
+    /// Ends the keep-alive streams, which outlast the others.
+    pub keep_alives_end: CancellationToken,
+    /// Records calls.
+    pub audit: Option<Arc<Audit>>,
+    /// Runs the cluster diagnostics for the console.
+    pub diagnose: Option<Diagnose>,
+}
+
 /// Size allowed for a message in addition to the request it contains.
 const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 impl Limits {
@@ -95,18 +108,17 @@ pub(super) struct Services {
     pub(super) serving: Serving,
     /// Ends streams and calls that would otherwise last as long as their clients.
     pub(super) streams_end: CancellationToken,
-    /// If it is set, it ends the keep-alive streams instead.
-    pub(super) keep_alives_end: OnceLock<CancellationToken>,
+    pub(super) keep_alives_end: CancellationToken,
     pub(super) lock_limits: LockLimits,
     pub(super) recent_winners: RecentWinners,
     /// Limits log lines about failed logins by address; Unix sockets count as one.
     pub(super) failed_logins: RateLimit<Option<IpAddr>>,
     pub(super) login_rounds: LoginRounds,
     pub(super) sampler: Sampler,
-    pub(super) diagnose: OnceLock<Diagnose>,
+    pub(super) diagnose: Option<Diagnose>,
     /// The latest response to `Hosts`, and when it was made.
     pub(super) hosts: tokio::sync::Mutex<Option<(std::time::Instant, HostsResponse)>>,
-    pub(super) audit: OnceLock<Arc<Audit>>,
+    pub(super) audit: Option<Arc<Audit>>,
 }
 
 /// The usual ratio of election timeout and heartbeat interval.
@@ -122,23 +134,23 @@ impl Services {
         node: NodeHandle,
         limits: Limits,
         sizes: ResponseSizes,
-        streams_end: CancellationToken,
+        hooks: Hooks,
     ) -> Self {
         Self {
             node,
             limits,
             sizes,
             serving: Serving::new(),
-            streams_end,
-            keep_alives_end: OnceLock::new(),
+            streams_end: hooks.streams_end,
+            keep_alives_end: hooks.keep_alives_end,
             lock_limits: LockLimits::default(),
             recent_winners: RecentWinners::default(),
             failed_logins: RateLimit::default(),
             login_rounds: LoginRounds::default(),
             sampler: Sampler::default(),
-            diagnose: OnceLock::new(),
+            diagnose: hooks.diagnose,
             hosts: tokio::sync::Mutex::default(),
-            audit: OnceLock::new(),
+            audit: hooks.audit,
         }
     }
 
@@ -212,8 +224,7 @@ impl Services {
             self.limits.election_timeout,
         );
         let leader = wants_leader(headers).then(|| self.node.leader_changes());
-        let end = self.keep_alives_end.get().unwrap_or(&self.streams_end);
-        or_stopped(end.clone(), async move {
+        or_stopped(self.keep_alives_end.clone(), async move {
             match leader {
                 Some(leader) => cut_off(leader, own, election_timeout).await,
                 None => std::future::pending().await,

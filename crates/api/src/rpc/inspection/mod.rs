@@ -192,7 +192,7 @@ impl Services {
         _: OverviewRequest,
     ) -> Result<OverviewResponse, Status> {
         let caller = self.inspection_caller(context).await?;
-        let Some(diagnose) = self.diagnose.get() else {
+        let Some(diagnose) = &self.diagnose else {
             return Err(Status::unimplemented(
                 "etcdserver: cluster diagnostics are not available on this server",
             ));

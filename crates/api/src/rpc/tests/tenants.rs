@@ -162,15 +162,18 @@ fn rewriting_a_key_stops_at_the_history_limit_until_a_compaction() {
 }
 
 /// Audits `calls`, and returns the records without their time and address.
-async fn audited(world: &TestMember, filter: AuditFilter, calls: impl AsyncFnOnce()) -> Vec<Value> {
+async fn audited(
+    world: &TestMember,
+    filter: AuditFilter,
+    calls: impl AsyncFnOnce(&TestMember),
+) -> Vec<Value> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
     let audit = Audit::new(
         filter,
         AuditSink::open(&AuditOutput::File(path.clone())).unwrap(),
     );
-    world.router.audit_with(audit.clone());
-    calls().await;
+    calls(&world.with_audit(audit.clone())).await;
     audit.close();
     records(&path)
 }
@@ -203,7 +206,7 @@ fn administration_and_denials_are_audited_without_passwords() {
             denied: true,
             ..AuditFilter::default()
         };
-        let records = audited(world, filter, async || {
+        let records = audited(world, filter, async |world| {
             let add = AuthUserAddRequest {
                 name: "v".to_owned(),
                 password: "###".to_owned(),
@@ -259,7 +262,7 @@ fn writes_are_audited_by_prefix_and_keys_stay_text() {
             ..AuditFilter::default()
         };
         let (anyone, long) = (User::anonymous(), format!("a/x{}", "é".repeat(600)));
-        let records = audited(world, filter, async || {
+        let records = audited(world, filter, async |world| {
             for key in [&b"b"[..], "a/\"é\n".as_bytes(), b"a/\xff", long.as_bytes()] {
                 anyone.must(world, "KV/Put", &put(key.to_vec(), 3)).await;
             }
@@ -305,7 +308,7 @@ fn a_transaction_is_audited_as_a_read_of_what_it_returns() {
             ..create_or_get(key)
         };
         let read = |key| vec![op(Request::RequestRange(get(key)))];
-        let records = audited(world, filter, async || {
+        let records = audited(world, filter, async |world| {
             anyone.must(world, "KV/Put", &put("b", 1)).await;
             anyone.must(world, "KV/Put", &put("a/1", 1)).await;
             anyone

@@ -435,7 +435,7 @@ fn a_signed_token_gives_access_until_users_or_roles_change() {
             ..world.router.services.limits.clone()
         };
         let services = &world.router.services;
-        let signed = Router::new(services.node.clone(), limits, services.streams_end.clone());
+        let signed = Router::new(services.node.clone(), limits, Default::default());
         let call = async |user: &User, method: &str, request: Bytes| {
             let path = format!("/etcdserverpb.{method}");
             let mut http = Request::post(path).header("content-type", "application/grpc");
