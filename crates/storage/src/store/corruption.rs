@@ -2,7 +2,7 @@
 //! 43).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -26,10 +26,19 @@ pub trait CorruptionHandler: Send + Sync {
     fn notify(&self) {}
 }
 
+/// The number of checkpoints that have rewritten corrupt records. A view takes it before it begins,
+/// and may still see the records that later checkpoints rewrite as corrupt.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RepairEpoch(u64);
+
 /// The corrupt records of a database, until they are repaired or compacted.
 #[derive(Default)]
 pub struct Corruption {
     records: Mutex<BTreeMap<Revision, CorruptRecords>>,
+    epoch: AtomicU64,
+    /// The first epoch in which each rewritten record is intact, until it is compacted. Locked
+    /// after `records`.
+    rewritten: Mutex<BTreeMap<Revision, RepairEpoch>>,
     handler: OnceLock<Arc<dyn CorruptionHandler>>,
     /// Set when a block does not match its checksum.
     pub(super) has_corrupt_blocks: Arc<AtomicBool>,
@@ -59,9 +68,14 @@ impl Corruption {
         self.handler.get().inspect(|handler| handler.notify());
     }
 
-    /// Registers a corrupt record, and returns an intact copy if one is available.
-    pub(super) fn recover(&self, row: &RowRef<'_>) -> Option<Bytes> {
-        if let Some(copy) = self.found(row) {
+    pub(super) fn epoch(&self) -> RepairEpoch {
+        RepairEpoch(self.epoch.load(Ordering::Acquire))
+    }
+
+    /// Registers a record that is corrupt in a view of this epoch, unless it has been rewritten
+    /// since. Returns an intact copy if one is available.
+    pub(super) fn recover(&self, row: &RowRef<'_>, epoch: RepairEpoch) -> Option<Bytes> {
+        if let Some(copy) = self.found(row, epoch) {
             return Some(copy);
         }
         let handler = self.handler.get()?;
@@ -74,12 +88,13 @@ impl Corruption {
         copy
     }
 
-    fn found(&self, row: &RowRef<'_>) -> Option<Bytes> {
+    fn found(&self, row: &RowRef<'_>, epoch: RepairEpoch) -> Option<Bytes> {
         let mut records = self.records.lock();
         if let Some(corrupt) = records.get(&row.revision) {
             return corrupt.copy.clone();
         }
-        if records.len() < KNOWN_MAX {
+        let is_repaired = self.rewritten.lock().get(&row.revision) > Some(&epoch);
+        if !is_repaired && records.len() < KNOWN_MAX {
             let key = Bytes::copy_from_slice(row.key);
             records.insert(row.revision, CorruptRecords { key, copy: None });
             tracing::error!(
@@ -113,8 +128,15 @@ impl Corruption {
 
     /// Records that these copies are durable.
     pub(super) fn written(&self, copies: &[(Revision, Bytes)]) {
-        let (mut records, mut repaired) = (self.records.lock(), self.repaired.lock());
+        if copies.is_empty() {
+            return;
+        }
+        let mut records = self.records.lock();
+        let mut rewritten = self.rewritten.lock();
+        let mut repaired = self.repaired.lock();
+        let epoch = RepairEpoch(self.epoch.fetch_add(1, Ordering::AcqRel) + 1);
         for (revision, _) in copies {
+            rewritten.insert(*revision, epoch);
             repaired.extend(records.remove(revision).map(|it| (*revision, it.key)));
         }
     }
@@ -127,10 +149,13 @@ impl Corruption {
     /// Forgets removed revisions.
     pub fn forget(&self, removed: &[Revision]) {
         let mut records = self.records.lock();
-        if !records.is_empty() {
-            removed
-                .iter()
-                .for_each(|revision| drop(records.remove(revision)));
+        let mut rewritten = self.rewritten.lock();
+        if records.is_empty() && rewritten.is_empty() {
+            return;
+        }
+        for revision in removed {
+            records.remove(revision);
+            rewritten.remove(revision);
         }
     }
 

@@ -17,6 +17,7 @@ use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 use redb::{ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use super::blocks::{BlockFile, Traffic};
+use super::corruption::RepairEpoch;
 use super::last_commit::require_one_commit;
 use super::paths::DatabasePaths;
 use super::read_back::ReadBack;
@@ -357,6 +358,7 @@ pub(super) struct CurrentDatabase {
 /// on the disk.
 pub struct Retained {
     pub(super) txn: ReadTransaction,
+    pub(super) epoch: RepairEpoch,
     pub(super) database: Arc<Database>,
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use redb::{ReadTransaction, TableDefinition};
 
+use super::corruption::RepairEpoch;
 use super::database::{CurrentDatabase, Database};
 use super::revisions::{RevisionTable, corrupt_record, recover, row_of, scan_rows};
 use super::schema::{RECORDS, ROWS, StoredKey, decode_record, revision_key};
@@ -64,9 +65,10 @@ impl Reader {
         &self,
         database: &Database,
         txn: &ReadTransaction,
+        epoch: RepairEpoch,
         revision: Revision,
     ) -> Result<Option<Bytes>, StoreError> {
-        if let Some(record) = recovered_record(database, txn, revision)? {
+        if let Some(record) = recovered_record(database, txn, epoch, revision)? {
             return Ok(Some(record));
         }
         let retained: Vec<_> = self
@@ -77,7 +79,9 @@ impl Reader {
             .filter_map(Weak::upgrade)
             .collect();
         for earlier in retained {
-            if let Some(record) = recovered_record(&earlier.database, &earlier.txn, revision)? {
+            if let Some(record) =
+                recovered_record(&earlier.database, &earlier.txn, earlier.epoch, revision)?
+            {
                 return Ok(Some(record));
             }
         }
@@ -123,11 +127,12 @@ impl RevisionSource for Reader {
     ) -> Result<(), StoreError> {
         self.with(|database| {
             database.readahead.looking_up(revisions.len());
+            let epoch = database.corruption().epoch();
             let txn = database.begin_read()?;
             database.records.read(&txn, revisions, |revision, record| {
                 match record {
                     Some(record) => show(Some(record)),
-                    None => show(self.search(database, &txn, revision)?.as_deref()),
+                    None => show(self.search(database, &txn, epoch, revision)?.as_deref()),
                 }
                 Ok(())
             })
@@ -211,6 +216,7 @@ fn verified(revision: Revision, stored: &[u8]) -> Option<Bytes> {
 fn recovered_record(
     database: &Database,
     txn: &ReadTransaction,
+    epoch: RepairEpoch,
     revision: Revision,
 ) -> Result<Option<Bytes>, StoreError> {
     if let Some(record) = stored_record(database, &open(database, txn, RECORDS)?, revision)? {
@@ -221,6 +227,6 @@ fn recovered_record(
         return Ok(None);
     };
     let row = row_of(database, revision, row.value())?;
-    let record = recover(database, &row).ok_or_else(|| corrupt_record(&row))?;
+    let record = recover(database, &row, epoch).ok_or_else(|| corrupt_record(&row))?;
     Ok(Some(record))
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use redb::{ReadOnlyTable, ReadTransaction};
 
+use super::corruption::RepairEpoch;
 use super::database::Database;
 use super::schema::{
     RECORD_SUM_BYTES, RECORDS, ROWS, RevisionKey, StoredKey, decode_record, decode_row,
@@ -21,6 +22,7 @@ pub(super) type RevisionTable = ReadOnlyTable<StoredKey, &'static [u8]>;
 pub(super) struct Revisions {
     rows: RevisionTable,
     records: RevisionTable,
+    epoch: RepairEpoch,
 }
 
 /// A stored revision.
@@ -41,12 +43,13 @@ impl<'a> StoredRevision<'a> {
 }
 
 impl Revisions {
-    /// Opens the tables as of the commit seen by `txn`.
+    /// Opens the tables as of the commit seen by `txn`, which must be the last one.
     pub(super) fn open(database: &Database, txn: &ReadTransaction) -> Result<Self, StoreError> {
         database.check(|| {
             Ok(Self {
                 rows: txn.open_table(ROWS)?,
                 records: txn.open_table(RECORDS)?,
+                epoch: database.corruption().epoch(),
             })
         })
     }
@@ -78,7 +81,9 @@ impl Revisions {
             let mut stored_record = found.filter(|stored| decode_record(&key, stored).is_some());
             if stored_record.is_none() {
                 let row = row_of(database, revision_of(&key), row.value())?;
-                if let Some(record) = zeros_if_planted(&row).or_else(|| recover(database, &row)) {
+                if let Some(record) =
+                    zeros_if_planted(&row).or_else(|| recover(database, &row, self.epoch))
+                {
                     restored.clear();
                     encode_record(&key, &record, &mut restored);
                     stored_record = Some(&restored);
@@ -155,8 +160,8 @@ pub(super) fn record_of_row(row: &RowRef<'_>) -> Option<Bytes> {
 }
 
 /// The record of a row whose own is missing or corrupted, if it can be derived or fetched.
-pub(super) fn recover(database: &Database, row: &RowRef<'_>) -> Option<Bytes> {
-    record_of_row(row).or_else(|| database.corruption().recover(row))
+pub(super) fn recover(database: &Database, row: &RowRef<'_>, epoch: RepairEpoch) -> Option<Bytes> {
+    record_of_row(row).or_else(|| database.corruption().recover(row, epoch))
 }
 
 fn zeros_if_planted(row: &RowRef<'_>) -> Option<Bytes> {

@@ -216,7 +216,12 @@ impl Store {
     pub fn retain(&self) -> Result<Arc<Retained>, StoreError> {
         let database = self.shared.current.load_full();
         let txn = self.shared.attempt(|| database.begin_read())?;
-        let retained = Arc::new(Retained { txn, database });
+        let epoch = database.corruption().epoch();
+        let retained = Arc::new(Retained {
+            txn,
+            epoch,
+            database,
+        });
         let mut all = self.shared.retained.lock();
         all.retain(|known| known.strong_count() > 0);
         all.push(Arc::downgrade(&retained));

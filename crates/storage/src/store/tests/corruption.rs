@@ -312,6 +312,28 @@ fn a_fetched_value_is_served_at_once_and_written_by_the_next_checkpoint() {
 }
 
 #[test]
+fn a_view_from_before_a_repair_does_not_report_the_value_again() {
+    let (_, mut store) = with_corrupt_values(|_| 300, &[20]);
+    let corruption = store.corruption();
+    corruption.set_handler(Arc::new(Peer(|_| {})));
+    let older = store.frozen().unwrap();
+    let expected = records(&older).unwrap();
+    let checkpoint = Checkpoint {
+        applied_index: 1,
+        ..Checkpoint::default()
+    };
+    store.write(&checkpoint).unwrap();
+    assert_eq!(corruption.take_repaired().len(), 1);
+    assert_eq!(records(&older).unwrap(), expected);
+    assert_eq!(corruption.records(), []);
+
+    // A later view that finds it corrupt has found new corruption.
+    let row = store.reader().rows(20, 21, 1).unwrap().remove(0);
+    corruption.recover(&(&row).into(), corruption.epoch());
+    assert_eq!(corruption.count(), 1);
+}
+
+#[test]
 fn a_fetched_value_must_match_its_row() {
     let changes: [fn(&mut KeyValueFields); 5] = [
         |pair| pair.key = "key 21".into(),
