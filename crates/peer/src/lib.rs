@@ -42,7 +42,7 @@ mod stream_kind;
 mod transfer;
 mod writer;
 
-#[cfg(feature = "test-support")]
+#[cfg(any(test, feature = "test-support"))]
 pub mod test_support;
 #[cfg(test)]
 mod tests;

@@ -1,39 +1,87 @@
-//! A transport for the tests of other crates.
+//! A receiver that stands in for raft, for the tests of this crate and of others.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryStreamExt};
+use tokio::sync::mpsc;
 
-use crate::{Peers, Receiver, Settings, SnapshotBody, SnapshotRejected};
+use crate::{Receiver, Settings, SnapshotBody, SnapshotRejected};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_core::reaction::directory_ids::DirectoryIds;
 use etcd_core::reaction::handshake::History;
 use etcd_platform::net::HttpOptions;
 
-/// Raft that ignores everything.
-struct Discard;
+/// The only member that has published itself.
+pub(crate) const PUBLISHED: u64 = 9;
 
-impl Receiver for Discard {
-    fn message(&self, _: Message) {}
-    fn unreachable(&self, _: MemberId) {}
+#[derive(Debug, PartialEq)]
+pub(crate) enum Heard {
+    Message(Message),
+    Unreachable(MemberId),
+    SnapshotSent(MemberId, bool),
+    Removed,
+    OtherData(MemberId),
+    /// A snapshot, with the size of its database.
+    Snapshot(Message, usize),
+}
+
+pub(crate) struct Recorder {
+    pub(crate) heard: mpsc::UnboundedSender<Heard>,
+    pub(crate) has_leader: bool,
+    pub(crate) is_new: bool,
+}
+
+impl Recorder {
+    fn hear(&self, heard: Heard) {
+        let _ = self.heard.send(heard);
+    }
+}
+
+impl Receiver for Recorder {
+    fn message(&self, message: Message) {
+        self.hear(Heard::Message(message));
+    }
+
+    fn unreachable(&self, member: MemberId) {
+        self.hear(Heard::Unreachable(member));
+    }
+
+    /// Covered with real processes, in `tests/it/failover.rs`.
     fn dead(&self, _: MemberId) {}
-    fn snapshot_sent(&self, _: MemberId, _: bool) {}
-    fn removed(&self) {}
-    fn objection(&self, _: MemberId, _: bool) {}
+
+    fn snapshot_sent(&self, member: MemberId, is_delivered: bool) {
+        self.hear(Heard::SnapshotSent(member, is_delivered));
+    }
+
+    fn removed(&self) {
+        self.hear(Heard::Removed);
+    }
+
+    fn objection(&self, member: MemberId, is_standing: bool) {
+        if is_standing {
+            self.hear(Heard::OtherData(member));
+        }
+    }
+
     fn has_leader(&self) -> bool {
-        true
+        self.has_leader
     }
-    fn is_published(&self, _: MemberId) -> bool {
-        true
+
+    fn is_published(&self, member: MemberId) -> bool {
+        member.0 == PUBLISHED
     }
-    fn has_participated(&self, _: MemberId) -> Option<bool> {
-        Some(false)
+
+    fn has_participated(&self, member: MemberId) -> Option<bool> {
+        Some(self.is_published(member))
     }
+
     fn is_new(&self) -> bool {
-        false
+        self.is_new
     }
+
     fn directory_ids(&self) -> DirectoryIds {
         DirectoryIds::default()
     }
@@ -48,16 +96,31 @@ impl Receiver for Discard {
 
     fn disconnected(&self, _: MemberId) {}
 
-    fn snapshot(&self, _: Message, _: SnapshotBody) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
-        Box::pin(async { Ok(()) })
+    /// Raft rejects the snapshot at index 13.
+    fn snapshot(
+        &self,
+        message: Message,
+        database: SnapshotBody,
+    ) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
+        async move {
+            let pieces: Result<Vec<Bytes>, _> = database.try_collect().await;
+            let pieces = pieces.map_err(|e| SnapshotRejected::NotSaved(e.to_string()))?;
+            if message.get_snapshot().get_metadata().index == 13 {
+                return Err(SnapshotRejected::Rejected("unlucky".to_owned()));
+            }
+            let bytes = pieces.iter().map(Bytes::len).sum();
+            self.hear(Heard::Snapshot(message, bytes));
+            Ok(())
+        }
+        .boxed()
     }
 }
 
-/// Connections of a member that ignores everything.
-pub fn unconnected(cluster_id: ClusterId) -> Peers {
-    let settings = Settings {
+/// The settings of a member without a URL.
+pub(crate) fn settings(cluster_id: ClusterId, member_id: MemberId) -> Settings {
+    Settings {
         cluster_id,
-        member_id: MemberId(1),
+        member_id,
         restore_id: None,
         server_version: "3.7.1",
         peer_urls: Vec::new(),
@@ -68,6 +131,19 @@ pub fn unconnected(cluster_id: ClusterId) -> Peers {
             idle_connections_max: 0,
             local_address: None,
         },
+    }
+}
+
+/// Connections of a member that ignores everything.
+#[cfg(feature = "test-support")]
+pub fn unconnected(cluster_id: ClusterId) -> crate::Peers {
+    let recorder = Recorder {
+        heard: mpsc::unbounded_channel().0,
+        has_leader: true,
+        is_new: false,
     };
-    Peers::new(settings, Arc::new(Discard))
+    crate::Peers::new(
+        settings(cluster_id, MemberId(1)),
+        std::sync::Arc::new(recorder),
+    )
 }

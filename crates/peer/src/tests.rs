@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::Request;
 use http_body_util::{BodyExt, Full};
@@ -21,118 +20,16 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::stream_kind::StreamKind;
+use super::test_support::{Heard, PUBLISHED, Recorder, settings};
 use super::writer::Writer;
 use super::*;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
 use etcd_core::raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
-use etcd_core::reaction::directory_ids::DirectoryIds;
-use etcd_core::reaction::handshake::History;
-use etcd_platform::net::{HttpOptions, response};
+use etcd_platform::net::response;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
-/// The only member that has published itself.
-const PUBLISHED: u64 = 9;
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-#[derive(Debug, PartialEq)]
-enum Heard {
-    Message(Message),
-    Unreachable(MemberId),
-    SnapshotSent(MemberId, bool),
-    Removed,
-    OtherData(MemberId),
-    /// A snapshot, with the size of its database.
-    Snapshot(Message, usize),
-}
-
-struct Ear {
-    heard: mpsc::UnboundedSender<Heard>,
-    has_leader: bool,
-    is_new: bool,
-}
-
-impl Ear {
-    fn hear(&self, heard: Heard) {
-        let _ = self.heard.send(heard);
-    }
-}
-
-impl Receiver for Ear {
-    fn message(&self, message: Message) {
-        self.hear(Heard::Message(message));
-    }
-
-    fn unreachable(&self, member: MemberId) {
-        self.hear(Heard::Unreachable(member));
-    }
-
-    /// Covered with real processes, in `tests/it/failover.rs`.
-    fn dead(&self, _: MemberId) {}
-
-    fn snapshot_sent(&self, member: MemberId, is_delivered: bool) {
-        self.hear(Heard::SnapshotSent(member, is_delivered));
-    }
-
-    fn removed(&self) {
-        self.hear(Heard::Removed);
-    }
-
-    fn objection(&self, member: MemberId, is_standing: bool) {
-        if is_standing {
-            self.hear(Heard::OtherData(member));
-        }
-    }
-
-    fn has_leader(&self) -> bool {
-        self.has_leader
-    }
-
-    fn is_published(&self, member: MemberId) -> bool {
-        member.0 == PUBLISHED
-    }
-
-    fn has_participated(&self, member: MemberId) -> Option<bool> {
-        Some(self.is_published(member))
-    }
-
-    fn is_new(&self) -> bool {
-        self.is_new
-    }
-
-    /// Raft rejects the snapshot at index 13.
-    fn directory_ids(&self) -> DirectoryIds {
-        DirectoryIds::default()
-    }
-
-    fn compare(&self, _: MemberId, _: &DirectoryIds) -> History {
-        History::Same
-    }
-
-    fn admit(&self, _: MemberId, _: DirectoryIds) -> BoxFuture<'_, History> {
-        Box::pin(async { History::Same })
-    }
-
-    fn disconnected(&self, _: MemberId) {}
-
-    fn snapshot(
-        &self,
-        message: Message,
-        database: SnapshotBody,
-    ) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
-        async move {
-            let pieces: Result<Vec<Bytes>, _> = database.try_collect().await;
-            let pieces = pieces.map_err(|e| SnapshotRejected::NotSaved(e.to_string()))?;
-            if message.get_snapshot().get_metadata().index == 13 {
-                return Err(SnapshotRejected::Rejected("unlucky".to_owned()));
-            }
-            let bytes = pieces.iter().map(Bytes::len).sum();
-            self.hear(Heard::Snapshot(message, bytes));
-            Ok(())
-        }
-        .boxed()
-    }
-}
 
 /// A member that accepts connections while `server` runs.
 struct TestPeer {
@@ -172,20 +69,16 @@ impl TestPeer {
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (sender, heard) = mpsc::unbounded_channel();
-        let ear = Ear {
+        let recorder = Recorder {
             heard: sender,
             has_leader,
             is_new,
         };
-        let settings = Settings {
-            cluster_id: CLUSTER,
-            member_id: MemberId(id),
-            restore_id,
-            server_version: "3.7.1",
-            peer_urls: vec![url(port)],
-            http: http_options(pause_max),
-        };
-        let peers = Peers::new(settings, Arc::new(ear));
+        let mut settings = settings(CLUSTER, MemberId(id));
+        settings.restore_id = restore_id;
+        settings.peer_urls = vec![url(port)];
+        settings.http.pause_max = pause_max;
+        let peers = Peers::new(settings, Arc::new(recorder));
         let server = tokio::spawn(serve(listener, peers.clone()));
         Self {
             id,
@@ -225,16 +118,6 @@ impl TestPeer {
                 .all(|kind| remote.outlet(*kind).open().is_some())
         })
         .await;
-    }
-}
-
-fn http_options(pause_max: Duration) -> HttpOptions {
-    HttpOptions {
-        tls: None,
-        dial_timeout: TIMEOUT,
-        pause_max,
-        idle_connections_max: 0,
-        local_address: None,
     }
 }
 
