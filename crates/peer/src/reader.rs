@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
@@ -44,14 +45,22 @@ enum Lost {
     Malformed(#[from] Malformed),
 }
 
+fn redial_intervals(first: Duration) -> ExponentialBackoff {
+    ExponentialBuilder::new()
+        .with_min_delay(first)
+        .with_max_delay(REDIAL_INTERVAL)
+        .without_max_times()
+        .build()
+}
+
 /// Keeps a stream open.
 pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
-    let (mut next_attempt, mut interval) = (Instant::now(), REDIAL_INTERVAL);
+    let mut next_attempt = Instant::now();
+    let mut intervals = redial_intervals(REDIAL_INTERVAL);
     loop {
         sleep_until(next_attempt).await;
         let began = Instant::now();
-        next_attempt = began + interval;
-        interval = REDIAL_INTERVAL.min(2 * interval);
+        next_attempt = began + intervals.next().unwrap_or(REDIAL_INTERVAL);
         let url = remote.url();
         let dialed = dial(&remote, kind, &url).await;
         remote.status.dialed(dialed.as_ref().err().map(Into::into));
@@ -76,7 +85,7 @@ pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
         let lost = read(&remote, kind, stream).await;
         drop(open);
         if began.elapsed() >= REDIAL_INTERVAL {
-            interval = REDIAL_INTERVAL_MIN;
+            intervals = redial_intervals(REDIAL_INTERVAL_MIN);
         }
         remote.disconnected();
         tracing::warn!(

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -43,6 +44,34 @@ const START_PAUSE: Duration = Duration::from_secs(10);
 /// How often, and at which interval, a retirement of segments waits for its snapshot record.
 const RETIRE_ATTEMPTS: u32 = 100;
 const RETIRE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// When to try again to repair what is still corrupt.
+struct Retries {
+    due: Instant,
+    /// The pause after the next attempt.
+    pause: Duration,
+    later_pauses: ExponentialBackoff,
+}
+
+impl Retries {
+    fn begin() -> Self {
+        let mut pauses = ExponentialBuilder::new()
+            .with_min_delay(RETRY_MIN)
+            .with_max_delay(RETRY_MAX)
+            .without_max_times()
+            .build();
+        Self {
+            due: Instant::now(),
+            pause: pauses.next().unwrap_or(RETRY_MIN),
+            later_pauses: pauses,
+        }
+    }
+
+    fn postpone(&mut self) {
+        self.due = Instant::now() + self.pause;
+        self.pause = self.later_pauses.next().unwrap_or(RETRY_MAX);
+    }
+}
 
 pub struct Repairs {
     observer: Arc<Observer>,
@@ -121,11 +150,11 @@ impl Repairs {
 
     /// Ends when it has stopped the member.
     pub(crate) async fn run(self: Arc<Self>, failures: mpsc::UnboundedSender<Failure>) {
-        let (mut retry_at, mut pause) = (Instant::now(), RETRY_MIN);
+        let mut retries = Retries::begin();
         let mut unreadable = UnreadableBlocks::None;
         loop {
             let _ = timeout(
-                unreadable.limit(pause, Instant::now()),
+                unreadable.limit(retries.pause, Instant::now()),
                 self.tracker.changed.notified(),
             )
             .await;
@@ -135,9 +164,9 @@ impl Repairs {
             let current = self.tracker.unreadable_blocks.lock().at(Instant::now());
             // Neither the second scrub nor the restart after it is a retry.
             if std::mem::replace(&mut unreadable, current) != current {
-                (retry_at, pause) = (Instant::now(), RETRY_MIN);
+                retries = Retries::begin();
             }
-            let is_due = Instant::now() >= retry_at;
+            let is_due = Instant::now() >= retries.due;
             // Errors mean that the member is stopping or overloaded.
             let _ = self.repair_values(is_due).await;
             let has_log_corruption =
@@ -169,11 +198,9 @@ impl Repairs {
                 || state.database_corruption.is_some()
                 || state.log_corruption.is_some();
             if !is_corrupt {
-                pause = RETRY_MIN;
-                retry_at = Instant::now();
+                retries = Retries::begin();
             } else if is_due {
-                retry_at = Instant::now() + pause;
-                pause = RETRY_MAX.min(2 * pause);
+                retries.postpone();
             }
         }
     }
