@@ -7,10 +7,12 @@ use serde_json::Value;
 use crate::rpc::{TokenKind, token_user};
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
-use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
+use etcd_base::types::{ClusterId, LeaseId, MemberId};
 use etcd_core::auth::Right;
 use etcd_core::mvcc::{KvHash, MvccError};
-use etcd_member::node::{LeaseLeft, Meter, Node, NodeError, NodeHandle, Role, WitnessCommand};
+use etcd_member::node::{
+    CommandError, LeaseLeft, Meter, Node, NodeError, NodeHandle, Role, WitnessCommand,
+};
 use etcd_platform::net::response::HttpResponse;
 
 /// The member as seen by the HTTP endpoints. Implemented by the node, and by a stub in tests.
@@ -63,7 +65,7 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     fn command_witness(
         &self,
         command: WitnessCommand,
-    ) -> impl Future<Output = Result<String, BoxError>> + Send;
+    ) -> impl Future<Output = Result<String, CommandError>> + Send;
     /// Raft's state, in the format of `/debug/vars`.
     fn raft_status(&self) -> Value;
     /// The hash of the history up to `revision` (0: all), and the current revision. Errors have
@@ -187,7 +189,7 @@ impl ServedMember for NodeHandle {
         self.repair_server.serve(request).await
     }
 
-    async fn command_witness(&self, command: WitnessCommand) -> Result<String, BoxError> {
+    async fn command_witness(&self, command: WitnessCommand) -> Result<String, CommandError> {
         self.witness.execute(command).await
     }
 

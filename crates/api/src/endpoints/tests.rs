@@ -29,7 +29,7 @@ use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_core::mvcc::KvHash;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::*;
-use etcd_member::node::{LeaseLeft, NodeError, WitnessCommand};
+use etcd_member::node::{CommandError, LeaseLeft, NodeError, WitnessCommand};
 use etcd_platform::net::Address;
 use etcd_platform::net::response::{HttpResponse, JSON, ok, text};
 use etcd_platform::tls;
@@ -161,7 +161,7 @@ impl ServedMember for Fake {
         ok(JSON, "{}")
     }
 
-    async fn command_witness(&self, _: WitnessCommand) -> Result<String, BoxError> {
+    async fn command_witness(&self, _: WitnessCommand) -> Result<String, CommandError> {
         Ok(String::new())
     }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use crate::node::observer::Observer;
 use crate::node::witness::changes::Witness;
-use crate::node::witness::conditions::NOT_ATOMIC;
 
 /// How often the leader tries to add the witness of its settings.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -25,8 +24,7 @@ pub(crate) async fn run(observer: Arc<Observer>, witness: Arc<Witness>, url: Str
             && membership.voters().count() > 1
             && let Err(error) = witness.add(&url).await
         {
-            // The other member's result arrives as text.
-            if error.to_string().contains(NOT_ATOMIC) {
+            if error.is_final() {
                 tracing::error!(%error, "cannot add the witness of ETCD_WITNESS, and will not try again");
                 return std::future::pending().await;
             }

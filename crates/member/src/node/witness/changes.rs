@@ -8,10 +8,11 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 use super::claim::Claim;
-use super::command::{TEST_TIMEOUT, WitnessCommand, ask};
+use super::command::{CommandError, TEST_TIMEOUT, WitnessCommand, ask};
 use super::conditions;
+use super::error::WitnessError;
 use super::health::WitnessHealth;
-use super::object::{REVOKED, WitnessObject, witness_test_name};
+use super::object::{WitnessObject, witness_test_name};
 use super::store::witness_timeout;
 use super::verdict;
 use crate::node::error::NodeError;
@@ -21,7 +22,7 @@ use crate::node::observer::Observer;
 use crate::node::peer_client::PeerClient;
 use crate::node::settings::Settings;
 use crate::node::writes::proposals::Proposals;
-use etcd_base::types::{BoxError, MemberId};
+use etcd_base::types::MemberId;
 use etcd_core::membership::{ConfigurationChange, Member};
 use etcd_witness::{StoreRequest, VoteRejected, witness_id};
 
@@ -31,7 +32,7 @@ const RELEASE_POLL: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug)]
 pub struct WitnessState {
     /// Whether this member can use it; `None`: not known yet.
-    pub health: Option<Result<(), String>>,
+    pub health: Option<Result<(), WitnessError>>,
     /// This member leads, and the other one may lack committed entries.
     pub is_single_copy: bool,
     /// Why this member, which has no leader, cannot become one.
@@ -80,20 +81,22 @@ impl Witness {
     }
 
     pub(crate) fn is_usable(&self) -> bool {
-        self.state().is_some_and(|it| it.health == Some(Ok(())))
+        self.state()
+            .is_some_and(|it| matches!(it.health, Some(Ok(()))))
     }
 
-    pub async fn execute(&self, command: WitnessCommand) -> Result<String, BoxError> {
+    pub async fn execute(&self, command: WitnessCommand) -> Result<String, CommandError> {
         match command {
             WitnessCommand::Add(url) => self.add(&url).await?,
             WitnessCommand::AddWithin(url, limit) => self.add_within(&url, limit).await?,
             WitnessCommand::Remove => self.remove().await?,
             WitnessCommand::Test(url, id) => self.test_store(&url, id).await?,
-            WitnessCommand::Unfit(id, reason) => self.keep_verdict(id, Some(reason)).await?,
+            WitnessCommand::Unfit(id, reason) => {
+                self.keep_verdict(id, Some(WitnessError::Verdict(reason)))
+                    .await?
+            }
             WitnessCommand::MayRemove if self.settings.witness.location.is_some() => {
-                return Err(
-                    "ETCD_WITNESS would add it again: unset that, and restart the member".into(),
-                );
+                return Err(CommandError::RequiredBySettings);
             }
             WitnessCommand::MayRemove | WitnessCommand::MayAdd => {}
             WitnessCommand::Probe => self.probe().await?,
@@ -128,7 +131,7 @@ impl Witness {
         }
     }
 
-    async fn probe(&self) -> Result<(), BoxError> {
+    async fn probe(&self) -> Result<(), CommandError> {
         let object = self.current_object()?;
         let health = self.health.borrow().clone();
         if let Some(Err(verdict)) = health.test.filter(|_| health.id == object.id) {
@@ -144,7 +147,7 @@ impl Witness {
     }
 
     /// Makes the reads and checks of a failover.
-    async fn read(&self, mut object: WitnessObject) -> Result<(), BoxError> {
+    async fn read(&self, mut object: WitnessObject) -> Result<(), CommandError> {
         let health = self.health.borrow().clone();
         let is_current = health.id == object.id;
         if is_current {
@@ -153,7 +156,7 @@ impl Witness {
         let claim = Claim::new(&self.settings, self.observer.id(), &object);
         let (record, ()) = tokio::try_join!(object.read(), claim.check())?;
         if record.is_revoked() {
-            return Err(REVOKED.into());
+            return Err(WitnessError::Revoked.into());
         }
         if is_current && health.swap_error.is_some() {
             object.execute(StoreRequest::Swap(record.touched())).await?;
@@ -161,7 +164,7 @@ impl Witness {
         Ok(())
     }
 
-    fn claim_of(&self, member: u64) -> Result<Claim, BoxError> {
+    fn claim_of(&self, member: u64) -> Result<Claim, CommandError> {
         Ok(Claim::new(
             &self.settings,
             MemberId(member),
@@ -169,27 +172,19 @@ impl Witness {
         ))
     }
 
-    fn current_object(&self) -> Result<WitnessObject, BoxError> {
+    fn current_object(&self) -> Result<WitnessObject, CommandError> {
         let view = self.observer.view();
-        let witness = view
-            .membership
-            .witness()
-            .ok_or("the cluster has no witness")?;
+        let witness = view.membership.witness().ok_or(CommandError::NoWitness)?;
         Ok(self.object(witness.id, &witness.peer_urls.concat()))
     }
 
-    pub(crate) async fn add(&self, url: &str) -> Result<(), BoxError> {
+    pub(crate) async fn add(&self, url: &str) -> Result<(), CommandError> {
         self.add_within(url, TEST_TIMEOUT).await
     }
 
-    async fn add_within(&self, url: &str, limit: Duration) -> Result<(), BoxError> {
+    async fn add_within(&self, url: &str, limit: Duration) -> Result<(), CommandError> {
         let prepared = timeout(limit, self.prepare(url)).await;
-        let late = |_| {
-            format!(
-                "the tests of the store take longer than {limit:?}: check the network and the store"
-            )
-        };
-        let Some(witness) = prepared.map_err(late)?? else {
+        let Some(witness) = prepared.map_err(|_| CommandError::SlowTests(limit))?? else {
             return Ok(());
         };
         let id = witness.id;
@@ -203,29 +198,23 @@ impl Witness {
         let _ = self.proposals.read_index().await;
         match self.observer.view().membership.witness() {
             Some(witness) if witness.id == id => Ok(()),
-            _ => {
-                Err(format!("{error}; the witness may still be added: repeat this command").into())
-            }
+            _ => Err(CommandError::Undecided(error)),
         }
     }
 
     /// Makes all checks, and creates the record. `None`: the cluster has this witness already.
-    async fn prepare(&self, url: &str) -> Result<Option<Member>, BoxError> {
+    async fn prepare(&self, url: &str) -> Result<Option<Member>, CommandError> {
         let url = url.trim_end_matches('/');
         if url.contains(['@', '?', '#']) || url.contains(char::is_control) {
-            return Err(
-                "the location must only name a bucket and a prefix, without credentials".into(),
-            );
+            return Err(CommandError::InvalidLocation);
         }
         self.proposals.read_index().await?;
         let membership = self.observer.view().membership.clone();
         if let Some(witness) = membership.witness() {
             if witness.peer_urls != [url] {
-                let other = witness.peer_urls.join(",");
-                return Err(format!(
-                    "the cluster has a witness at {other}: run etcd cluster witness remove first"
-                )
-                .into());
+                return Err(CommandError::OtherWitness {
+                    url: witness.peer_urls.join(","),
+                });
             }
             self.test_again(url, witness.id).await?;
             return Ok(None);
@@ -235,20 +224,17 @@ impl Witness {
             .filter(|it| !it.is_learner || it.awaits_promotion)
             .count();
         if voters != 2 {
-            return Err(format!(
-                "a witness is for two voting members, and this cluster has {voters}"
-            )
-            .into());
+            return Err(CommandError::Voters(voters));
         }
         if membership.downgrade().enabled {
-            return Err("a downgrade is in progress: run etcdctl downgrade cancel first".into());
+            return Err(CommandError::Downgrading);
         }
         self.ask_all(&WitnessCommand::Test(url.to_owned(), None))
             .await?;
         // Objects are never deleted, so a new one is not that of another cluster with the same ID.
         let id = witness_id(rand::random());
         if membership.is_removed(MemberId(id)) || !self.object(id, url).create().await? {
-            return Err("the witness's random ID is taken: try again".into());
+            return Err(CommandError::IdTaken);
         }
         self.ask_all(&WitnessCommand::Test(url.to_owned(), Some(id)))
             .await?;
@@ -259,7 +245,7 @@ impl Witness {
         }))
     }
 
-    async fn remove(&self) -> Result<(), BoxError> {
+    async fn remove(&self) -> Result<(), CommandError> {
         self.proposals.read_index().await?;
         let Some(id) = self
             .observer
@@ -274,7 +260,7 @@ impl Witness {
         Ok(self.members.change(ConfigurationChange::Remove(id)).await?)
     }
 
-    async fn test_store(&self, url: &str, id: Option<u64>) -> Result<(), BoxError> {
+    async fn test_store(&self, url: &str, id: Option<u64>) -> Result<(), CommandError> {
         let object = self.object(id.unwrap_or(0), url);
         if id.is_some() {
             self.read(object.clone()).await?;
@@ -282,8 +268,7 @@ impl Witness {
         let _turn = self.testing.lock().await;
         let verified = conditions::verify(&object.location, &self.test_object()).await;
         let verdict = verified.clone().err();
-        // A request that has failed says nothing about the store's conditions.
-        let is_conclusive = (verdict.as_ref()).is_none_or(|it| it.contains(conditions::UNFIT));
+        let is_conclusive = verdict.as_ref().is_none_or(WitnessError::is_verdict);
         let kept = match id.filter(|_| is_conclusive) {
             Some(id) => self.keep_verdict(id, verdict).await,
             None => Ok(()),
@@ -294,26 +279,27 @@ impl Witness {
 
     /// Has all members test the store of the cluster's witness. An unfit one may pass at one of
     /// them by chance, so all get the verdict of the other once their own test has ended.
-    async fn test_again(&self, url: &str, id: u64) -> Result<(), BoxError> {
+    async fn test_again(&self, url: &str, id: u64) -> Result<(), CommandError> {
         let membership = self.observer.view().membership.clone();
         let test = WitnessCommand::Test(url.to_owned(), Some(id));
         let tests = (membership.members()).map(|member| ask(&self.client, member, &test));
         let errors = join_all(tests).await.into_iter().filter_map(Result::err);
-        let errors = Vec::from_iter(errors.map(|error| error.to_string()));
-        let Some(verdict) = errors.iter().find(|it| it.contains(conditions::UNFIT)) else {
-            return errors
-                .into_iter()
-                .next()
-                .map_or(Ok(()), |it| Err(it.into()));
+        let (verdicts, others): (Vec<_>, Vec<_>) = errors.partition(CommandError::is_verdict);
+        let Some(verdict) = verdicts.into_iter().next() else {
+            return others.into_iter().next().map_or(Ok(()), Err);
         };
         // A member that misses it is the only one to use the witness, so its writes race with none.
-        let unfit = WitnessCommand::Unfit(id, verdict.clone());
+        let unfit = WitnessCommand::Unfit(id, verdict.to_string());
         join_all((membership.members()).map(|member| ask(&self.client, member, &unfit))).await;
-        Err(verdict.clone().into())
+        Err(verdict)
     }
 
     /// `None`: the store has passed.
-    async fn keep_verdict(&self, id: u64, verdict: Option<String>) -> Result<(), BoxError> {
+    async fn keep_verdict(
+        &self,
+        id: u64,
+        verdict: Option<WitnessError>,
+    ) -> Result<(), CommandError> {
         if self
             .observer
             .view()
@@ -323,13 +309,18 @@ impl Witness {
         {
             return Ok(());
         }
-        let saved = verdict::save(&self.settings.member_dir, id, verdict.clone()).await;
+        let saved = verdict::save(
+            &self.settings.member_dir,
+            id,
+            verdict.as_ref().map(WitnessError::to_string),
+        )
+        .await;
         super::task::update(&self.health, |health| {
             if health.id == id {
                 health.test = Some(verdict.map_or(Ok(()), Err));
             }
         });
-        saved.map_err(|error| format!("cannot save the result of the test: {error}").into())
+        saved.map_err(CommandError::VerdictNotSaved)
     }
 
     fn test_object(&self) -> String {
@@ -342,7 +333,7 @@ impl Witness {
     }
 
     /// Fails unless every member, including this one, agrees.
-    async fn ask_all(&self, command: &WitnessCommand) -> Result<(), BoxError> {
+    async fn ask_all(&self, command: &WitnessCommand) -> Result<(), CommandError> {
         let membership = self.observer.view().membership.clone();
         let asked = (membership.members()).map(|member| ask(&self.client, member, command));
         try_join_all(asked).await.map(drop)

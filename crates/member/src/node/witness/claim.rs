@@ -3,13 +3,14 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::health::ClaimError;
+use super::error::WitnessError;
 use super::location::Location;
-use super::object::{REPLACE, REVOKED, WitnessObject};
+use super::object::WitnessObject;
 use super::store::ObjectVersion;
 use crate::node::settings::Settings;
 use etcd_base::disk::{RealDisk, replace_file};
@@ -56,10 +57,10 @@ impl Claim {
     }
 
     /// Writes nothing, so that it works with a full disk.
-    pub(super) async fn verify(&self) -> Result<Verified, ClaimError> {
+    pub(super) async fn verify(&self) -> Result<Verified, WitnessError> {
         let saved = match tokio::fs::read(&self.path).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            read => Some(read.map_err(|error| self.file_error(&error))?),
+            read => Some(read.map_err(|error| self.file_error(error))?),
         };
         let saved = saved.map(|it| serde_json::from_slice::<SavedTokens>(&it));
         let is_corrupt = matches!(saved, Some(Err(_)));
@@ -72,20 +73,18 @@ impl Claim {
             _ => Tokens::default(),
         };
         let (stored, version) = self.read().await?.unzip();
-        let url = &self.location.url;
-        let explained = |lost| {
-            let text = match lost {
-                ClaimLost::Missing => format!("{url}: {} is missing; {REPLACE}", self.name),
-                ClaimLost::Revoked => REVOKED.to_owned(),
-                // No evidence of another copy, so a member that runs alone continues.
-                ClaimLost::Superseded if is_corrupt => {
-                    return format!("{} is corrupt; {REPLACE}", self.path.display()).into();
-                }
-                ClaimLost::Superseded => format!(
-                    "{url}: another copy of this member has used the witness, or this member's data or the bucket has been rolled back; {REPLACE}"
-                ),
-            };
-            ClaimError::Lost(lost, text)
+        let url = self.location.url.clone();
+        let explained = |lost| match lost {
+            ClaimLost::Missing => WitnessError::ClaimMissing {
+                url,
+                name: self.name.clone(),
+            },
+            ClaimLost::Revoked => WitnessError::Revoked,
+            // No evidence of another copy, so a member that runs alone continues.
+            ClaimLost::Superseded if is_corrupt => WitnessError::CorruptClaimFile {
+                path: self.path.clone(),
+            },
+            ClaimLost::Superseded => WitnessError::ClaimSuperseded { url },
         };
         let tokens = tokens.verified(stored.as_deref()).map_err(explained)?;
         Ok(Verified(tokens, version))
@@ -93,12 +92,12 @@ impl Claim {
 
     /// Verifies it beside the task that renews it, which may do so between the reads of the file
     /// and of the store.
-    pub(super) async fn check(&self) -> Result<(), String> {
+    pub(super) async fn check(&self) -> Result<(), WitnessError> {
         let verified = match self.verify().await {
-            Err(ClaimError::Lost(ClaimLost::Superseded, _)) => self.verify().await,
+            Err(WitnessError::ClaimSuperseded { .. }) => self.verify().await,
             verified => verified,
         };
-        verified.map(drop).map_err(|error| error.to_string())
+        verified.map(drop)
     }
 
     /// Returns the serial number in the new token.
@@ -106,7 +105,7 @@ impl Claim {
         &self,
         Verified(mut tokens, version): Verified,
         serial: u64,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, WitnessError> {
         if tokens.needs_next() {
             tokens.next = format!("{serial}-{:032x}", rand::random::<u128>());
             let content = serde_json::to_vec(&SavedTokens {
@@ -119,46 +118,46 @@ impl Claim {
                 tokio::task::spawn_blocking(move || replace_file(&RealDisk, &path, &content)).await;
             saved
                 .unwrap_or_else(|error| Err(io::Error::other(error)))
-                .map_err(|error| self.file_error(&error))?;
+                .map_err(|error| self.file_error(error))?;
         }
         let (name, token) = (&self.name, tokens.next);
         let written = self.location.put(name, token.clone(), version).await?;
         // The conflict may be with an earlier attempt. Otherwise the next verification shows whose
         // write it was.
         if written.is_none() && self.token().await? != token {
-            let url = &self.location.url;
-            return Err(format!(
-                "{url}: the store rejects the condition of a write to {name}: check what else writes there"
-            ));
+            return Err(WitnessError::ClaimContended {
+                url: self.location.url.clone(),
+                name: name.clone(),
+            });
         }
         Ok(serial_of(&token))
     }
 
-    async fn read(&self) -> Result<Option<(String, ObjectVersion)>, String> {
+    async fn read(&self) -> Result<Option<(String, ObjectVersion)>, WitnessError> {
         let found = self.location.get_beside(&self.name, &self.record).await?;
         match found.map(|(token, version)| (String::from_utf8_lossy(&token).into_owned(), version))
         {
             // A proxy's maintenance page is no evidence of another copy.
-            Some((text, _)) if !is_token(&text) => Err(format!(
-                "{}: the response for {} is no claim: check the store and its proxies, or {REPLACE}",
-                self.location.url, self.name
-            )),
+            Some((text, _)) if !is_token(&text) => Err(WitnessError::NotAClaim {
+                url: self.location.url.clone(),
+                name: self.name.clone(),
+            }),
             found => Ok(found),
         }
     }
 
     /// The stored token; empty: there is none.
-    pub(super) async fn token(&self) -> Result<String, String> {
+    pub(super) async fn token(&self) -> Result<String, WitnessError> {
         Ok(self.read().await?.unzip().0.unwrap_or_default())
     }
 
     /// The serial number in the stored token.
-    pub(super) async fn serial(&self) -> Result<u64, String> {
+    pub(super) async fn serial(&self) -> Result<u64, WitnessError> {
         Ok(serial_of(&self.token().await?))
     }
 
     /// Ends another member's claim, unless it has been renewed since it had this token.
-    pub(super) async fn revoke(&self, token: &str) -> Result<(), String> {
+    pub(super) async fn revoke(&self, token: &str) -> Result<(), WitnessError> {
         let (stored, version) = self.read().await?.unzip();
         if stored.unwrap_or_default() == token {
             // A conflict may be with an earlier attempt.
@@ -170,11 +169,14 @@ impl Claim {
                 return Ok(());
             }
         }
-        Err("the other member is still using the witness".to_owned())
+        Err(WitnessError::StillInUse)
     }
 
-    fn file_error(&self, error: &io::Error) -> String {
-        format!("{}: {error}", self.path.display())
+    fn file_error(&self, error: io::Error) -> WitnessError {
+        WitnessError::ClaimFile {
+            path: self.path.clone(),
+            source: Arc::new(error),
+        }
     }
 }
 

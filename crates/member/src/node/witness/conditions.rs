@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::error::{NOT_ATOMIC, StoreFlaw, WitnessError};
 use super::location::Location;
 use super::store::ObjectVersion;
 
@@ -14,18 +15,18 @@ const CONCURRENT_WRITES: usize = 4;
 const ROUNDS_MAX: usize = 30;
 /// No further round begins after this time, because a store may allow one write per second.
 const RACE_DURATION_MAX: Duration = Duration::from_secs(8);
-/// Part of the error, and the content of the test object, once two writes have replaced one
-/// version.
-pub(crate) const NOT_ATOMIC: &str = "its conditional writes are not atomic";
-/// Part of every error that is a verdict on the store.
-pub(super) const UNFIT: &str = "so it cannot be a witness";
 
-fn not_atomic(location: &Location) -> String {
-    format!(
-        "{}: the store has accepted several writes that replace the same version, {UNFIT}: {NOT_ATOMIC}. \
-         Use another store. To test this one again after an upgrade, use another prefix",
-        location.url
-    )
+fn not_atomic(location: &Location) -> WitnessError {
+    WitnessError::NotAtomic {
+        url: location.url.clone(),
+    }
+}
+
+fn rejected(location: &Location, name: &str) -> WitnessError {
+    WitnessError::ConditionRejected {
+        url: location.url.clone(),
+        name: name.to_owned(),
+    }
 }
 
 /// The verdict that [`verify`] has recorded in its object, if any.
@@ -33,14 +34,18 @@ pub(super) async fn recorded_failure(
     location: &Location,
     name: &str,
     record: &str,
-) -> Result<Option<String>, String> {
+) -> Result<Option<WitnessError>, WitnessError> {
     let found = location.get_beside(name, record).await?;
     let has_failed = found.is_some_and(|(content, _)| content == NOT_ATOMIC);
     Ok(has_failed.then(|| not_atomic(location)))
 }
 
 /// Overwrites the object of [`verify`], as a failover would the `record`.
-pub(super) async fn overwrite(location: &Location, name: &str, record: &str) -> Result<(), String> {
+pub(super) async fn overwrite(
+    location: &Location,
+    name: &str,
+    record: &str,
+) -> Result<(), WitnessError> {
     let (content, version) = match location.get_beside(name, record).await? {
         // The proof must outlast this write.
         Some((content, version)) if content == NOT_ATOMIC => (NOT_ATOMIC.to_owned(), Some(version)),
@@ -48,10 +53,7 @@ pub(super) async fn overwrite(location: &Location, name: &str, record: &str) -> 
         None => (unique(), location.put(name, unique(), None).await?),
     };
     let written = location.put(name, content, version).await?;
-    written.map(drop).ok_or_else(|| {
-        let url = &location.url;
-        format!("{url}: the store rejects the condition of a write to {name}")
-    })
+    written.map(drop).ok_or_else(|| rejected(location, name))
 }
 
 fn unique() -> String {
@@ -59,20 +61,17 @@ fn unique() -> String {
 }
 
 /// Uses an object that nothing else writes.
-pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String> {
-    let unfit = |what: &str| {
-        format!(
-            "{}: the store {what}, {UNFIT}: use one that supports conditional writes",
-            location.url
-        )
+pub(super) async fn verify(location: &Location, name: &str) -> Result<(), WitnessError> {
+    let unfit = |flaw| WitnessError::Unfit {
+        url: location.url.clone(),
+        flaw,
     };
     location.put(name, unique(), None).await?;
     if location.put(name, unique(), None).await?.is_some() {
-        return Err(unfit("ignores the condition that an object does not exist"));
+        return Err(unfit(StoreFlaw::IgnoresAbsence));
     }
     let found = location.get(name).await?;
-    let (content, mut version) =
-        found.ok_or_else(|| unfit("does not return an object that was just written"))?;
+    let (content, mut version) = found.ok_or_else(|| unfit(StoreFlaw::HidesNewObjects))?;
     if content == NOT_ATOMIC {
         return Err(not_atomic(location));
     }
@@ -87,14 +86,14 @@ pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String
         let winners = Vec::from_iter(results.iter().flatten().flatten().cloned());
         if winners.len() > 1 {
             if let Err(error) = record_failure(location, name).await {
-                tracing::warn!(error, "cannot record the failed test in the store");
+                tracing::warn!(%error, "cannot record the failed test in the store");
             }
             return Err(not_atomic(location));
         }
         let (content, current) = location
             .get(name)
             .await?
-            .ok_or_else(|| unfit("loses objects"))?;
+            .ok_or_else(|| unfit(StoreFlaw::LosesObjects))?;
         // A write may fail because of the others, which says nothing about the conditions: Ceph 16
         // answers the loser of a race with status 500, and later rounds may run into a rate limit.
         if round == 0 {
@@ -102,12 +101,12 @@ pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String
             single_write.transpose()?;
             if winners.is_empty() {
                 let error = results.into_iter().find_map(Result::err);
-                let unfit = || unfit("accepts 0 writes that replace the same version");
+                let unfit = || unfit(StoreFlaw::AcceptsNoReplacement);
                 return Err(error.unwrap_or_else(unfit));
             }
         }
         if winners.iter().any(|winner| content != winner) {
-            return Err(unfit("returns outdated content"));
+            return Err(unfit(StoreFlaw::ReturnsOutdated));
         }
         version = current;
         if began.elapsed() >= RACE_DURATION_MAX {
@@ -122,7 +121,7 @@ async fn replace(
     location: &Location,
     name: &str,
     version: &ObjectVersion,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, WitnessError> {
     let content = unique();
     let written = location
         .put(name, content.clone(), Some(version.clone()))
@@ -131,12 +130,10 @@ async fn replace(
 }
 
 /// Keeps a later test from passing by chance, also after a restart or under another leader.
-async fn record_failure(location: &Location, name: &str) -> Result<(), String> {
+async fn record_failure(location: &Location, name: &str) -> Result<(), WitnessError> {
     let version = location.get(name).await?.map(|(_, version)| version);
     let written = location.put(name, NOT_ATOMIC, version).await?;
-    written
-        .map(drop)
-        .ok_or_else(|| "the write was rejected".to_owned())
+    written.map(drop).ok_or_else(|| rejected(location, name))
 }
 
 #[cfg(test)]
@@ -148,6 +145,7 @@ mod tests {
 
     use super::*;
     use crate::node::WitnessStore;
+    use etcd_base::types::BoxError;
 
     /// Has one object, and accepts a second write that replaces the version `lapse`.
     #[derive(Default)]
@@ -168,7 +166,7 @@ mod tests {
 
     #[async_trait::async_trait]
     impl WitnessStore for RacyStore {
-        async fn get(&self, _: &str, _: &str) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+        async fn get(&self, _: &str, _: &str) -> Result<Option<(Bytes, ObjectVersion)>, BoxError> {
             let versions = self.versions.lock();
             Ok(versions
                 .last()
@@ -181,7 +179,7 @@ mod tests {
             _: &str,
             content: Bytes,
             replaced: Option<ObjectVersion>,
-        ) -> Result<Option<ObjectVersion>, String> {
+        ) -> Result<Option<ObjectVersion>, BoxError> {
             let mut versions = self.versions.lock();
             let replaced = replaced.map_or(0, |[version, _]| version.unwrap().parse().unwrap());
             let is_accepted = replaced == versions.len()
@@ -189,7 +187,7 @@ mod tests {
             let mut errors = self.errors.lock();
             if !is_accepted && replaced > 0 && *errors > 0 {
                 *errors -= 1;
-                return Err("status 500".to_owned());
+                return Err("status 500".into());
             }
             versions.extend(is_accepted.then_some(content));
             Ok(is_accepted.then(|| [Some(versions.len().to_string()), None]))
@@ -207,7 +205,7 @@ mod tests {
                 let error = verify(&location, "test").await.err();
                 overwrite(&location, "test", "").await.unwrap();
                 assert_eq!(
-                    error.map(|error| error.contains(NOT_ATOMIC)),
+                    error.map(|error| matches!(error, WitnessError::NotAtomic { .. })),
                     (lapse <= ROUNDS_MAX).then_some(true)
                 );
             }
@@ -222,7 +220,10 @@ mod tests {
                 ..RacyStore::default()
             });
             let error = verify(&location, "test").await.err();
-            assert_eq!(error.as_deref(), (!is_fit).then_some("status 500"));
+            assert_eq!(
+                error.map(|it| it.to_string()).as_deref(),
+                (!is_fit).then_some("status 500")
+            );
         }
     }
 }

@@ -4,51 +4,37 @@ use std::time::Instant;
 
 use etcd_witness::ClaimLost;
 
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub(crate) enum ClaimError {
-    /// This member must not use the witness.
-    #[error("{1}")]
-    Lost(ClaimLost, String),
-    /// Says nothing about the claim.
-    #[error("{0}")]
-    Unavailable(String),
-}
-
-impl From<String> for ClaimError {
-    fn from(text: String) -> Self {
-        Self::Unavailable(text)
-    }
-}
+use super::error::WitnessError;
 
 /// The last outcome of each kind of request that a failover needs; `None`: not known yet.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct WitnessHealth {
     pub(in crate::node) id: u64,
-    pub(in crate::node) claim: Option<Result<(), ClaimError>>,
-    pub(in crate::node) read: Option<Result<(), String>>,
+    pub(in crate::node) claim: Option<Result<(), WitnessError>>,
+    pub(in crate::node) read: Option<Result<(), WitnessError>>,
     /// Of the claim, which stands for all writes until a swap fails.
-    pub(in crate::node) write: Option<Result<(), String>>,
+    pub(in crate::node) write: Option<Result<(), WitnessError>>,
     /// Why and when the last swap failed. A hold or a policy may protect the record alone.
-    pub(in crate::node) swap_error: Option<(String, Instant)>,
+    pub(in crate::node) swap_error: Option<(WitnessError, Instant)>,
     /// The verdict of the last test. The requests to an unfit store may succeed.
-    pub(in crate::node) test: Option<Result<(), String>>,
+    pub(in crate::node) test: Option<Result<(), WitnessError>>,
     /// The highest serial number that the object is known to have had.
     pub(in crate::node) serial: u64,
 }
 
 impl WitnessHealth {
     /// Whether this member can use that witness; `None`: not known yet.
-    pub(crate) fn of(&self, id: u64) -> Option<Result<(), String>> {
+    pub(crate) fn of(&self, id: u64) -> Option<Result<(), WitnessError>> {
         let claim = self.claim.clone().filter(|_| self.id == id)?;
         let outcomes = [
-            Some(claim.map_err(|error| error.to_string())),
+            Some(claim),
             self.test.clone(),
             self.read.clone(),
             self.write.clone(),
             Some(
                 self.swap_error
                     .clone()
-                    .map_or(Ok(()), |(text, _)| Err(text)),
+                    .map_or(Ok(()), |(error, _)| Err(error)),
             ),
         ];
         let failure = outcomes.iter().flatten().find(|it| it.is_err()).cloned();
@@ -59,15 +45,16 @@ impl WitnessHealth {
     /// needs an operator.
     pub(in crate::node) fn condition(&self) -> (Option<bool>, Option<ClaimLost>) {
         let is_usable = self.of(self.id).map(|it| it.is_ok());
-        (is_usable, self.lost_claim().map(|(lost, _)| lost))
+        (is_usable, self.lost_claim())
+    }
+
+    pub(in crate::node) fn has_claim(&self) -> bool {
+        matches!(self.claim, Some(Ok(())))
     }
 
     /// Why this member must not use the witness at all.
-    pub(in crate::node) fn lost_claim(&self) -> Option<(ClaimLost, &str)> {
-        match &self.claim {
-            Some(Err(ClaimError::Lost(lost, text))) => Some((*lost, text)),
-            _ => None,
-        }
+    pub(in crate::node) fn lost_claim(&self) -> Option<ClaimLost> {
+        self.claim.as_ref()?.as_ref().err()?.lost_claim()
     }
 }
 
@@ -82,9 +69,15 @@ mod tests {
             health.claim = Some(Err(error));
             health.condition()
         };
-        let outage = |text: &str| condition(ClaimError::Unavailable(text.to_owned()));
-        assert_eq!(outage("timeout"), outage("connection refused"));
-        let revoked = condition(ClaimError::Lost(ClaimLost::Revoked, String::new()));
-        assert_ne!(outage("timeout"), revoked);
+        let outage = condition(WitnessError::NoClient);
+        let limit = std::time::Duration::ZERO;
+        assert_eq!(
+            outage,
+            condition(WitnessError::NoResponse {
+                url: String::new(),
+                limit
+            })
+        );
+        assert_ne!(outage, condition(WitnessError::Revoked));
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::error::WitnessError;
 use super::store::{ObjectVersion, WitnessStore};
+use etcd_base::types::BoxError;
 
 /// What a request may take beyond the store's own timeout: name resolution, connecting, credentials
 /// and a rate limit.
@@ -21,7 +23,10 @@ pub(super) struct Location {
 }
 
 impl Location {
-    pub(super) async fn get(&self, name: &str) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+    pub(super) async fn get(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Bytes, ObjectVersion)>, WitnessError> {
         self.in_time(self.store()?.get(&self.url, name)).await
     }
 
@@ -30,7 +35,7 @@ impl Location {
         &self,
         name: &str,
         sibling: &str,
-    ) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+    ) -> Result<Option<(Bytes, ObjectVersion)>, WitnessError> {
         self.in_time(self.store()?.get_beside(&self.url, name, sibling))
             .await
     }
@@ -40,30 +45,26 @@ impl Location {
         name: &str,
         content: impl Into<Bytes>,
         replaced: Option<ObjectVersion>,
-    ) -> Result<Option<ObjectVersion>, String> {
+    ) -> Result<Option<ObjectVersion>, WitnessError> {
         self.in_time(self.store()?.put(&self.url, name, content.into(), replaced))
             .await
     }
 
-    fn store(&self) -> Result<&dyn WitnessStore, String> {
-        self.store
-            .as_deref()
-            .ok_or_else(|| "this member has no object store client".to_owned())
+    fn store(&self) -> Result<&dyn WitnessStore, WitnessError> {
+        self.store.as_deref().ok_or(WitnessError::NoClient)
     }
 
     async fn in_time<T>(
         &self,
-        request: impl Future<Output = Result<T, String>>,
-    ) -> Result<T, String> {
+        request: impl Future<Output = Result<T, BoxError>>,
+    ) -> Result<T, WitnessError> {
         let limit = self.timeout + OVERHEAD_MAX;
-        let late = |_| {
-            Err(format!(
-                "{}: no response within {limit:?}; check the network and the store",
-                self.url
-            ))
-        };
-        tokio::time::timeout(limit, request)
-            .await
-            .unwrap_or_else(late)
+        match tokio::time::timeout(limit, request).await {
+            Ok(response) => response.map_err(|error| WitnessError::Request(error.into())),
+            Err(_) => Err(WitnessError::NoResponse {
+                url: self.url.clone(),
+                limit,
+            }),
+        }
     }
 }

@@ -3,7 +3,8 @@
 pub(super) mod changes;
 mod claim;
 mod command;
-pub(super) mod conditions;
+mod conditions;
+mod error;
 pub(super) mod health;
 mod location;
 mod object;
@@ -14,5 +15,6 @@ mod verdict;
 
 pub use changes::{Witness, WitnessState};
 pub use claim::CLAIM_INTERVAL;
-pub use command::{WITNESS_PATH, WitnessCommand};
+pub use command::{CommandError, WITNESS_PATH, WitnessCommand};
+pub use error::WitnessError;
 pub use object::{witness_record_name, witness_test_name};

@@ -1,11 +1,13 @@
 //! The witness's object: its format, and the checks that it is the right one and has not been
 //! rolled back.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::error::{RecordFlaw, WitnessError};
 use super::location::Location;
 use super::store::{ObjectVersion, witness_timeout};
 use crate::node::settings::{Identity, Settings};
@@ -16,28 +18,6 @@ const FORMAT: u32 = 1;
 /// After this time, a swap reads first: some stores ignore the condition if the object has been
 /// deleted.
 const VERSION_AGE_MAX: Duration = Duration::from_millis(500);
-pub(super) const REPLACE: &str =
-    "with both members up, run etcd cluster witness remove, then add it again";
-pub(super) const REVOKED: &str = "etcd cluster recover has revoked the witness. If the cluster was recovered without this member, run \
-    etcd cluster leave --force; if that recovery failed, run etcd cluster witness remove with both members up, then add it again";
-/// How often a revocation is tried against concurrent swaps.
-const REVOCATIONS_MAX: usize = 5;
-
-#[derive(Serialize, Deserialize)]
-struct StoredRecord {
-    format: u32,
-    /// The cluster, restore and witness IDs.
-    owner: String,
-    serial: u64,
-    term: u64,
-    vote: u64,
-    mark_term: u64,
-    mark_index: u64,
-    holder: u64,
-    /// Its term and index. Records of 0.2.0+d6e76ab lack this field.
-    #[serde(default)]
-    takeover: (u64, u64),
-}
 
 fn stem(cluster: ClusterId, witness: u64) -> String {
     format!("{cluster}-{witness:x}")
@@ -94,7 +74,7 @@ impl WitnessObject {
     }
 
     /// False: it exists already.
-    pub(super) async fn create(&self) -> Result<bool, String> {
+    pub(super) async fn create(&self) -> Result<bool, WitnessError> {
         Ok(self.write(Record::default(), None).await?.is_some())
     }
 
@@ -102,7 +82,7 @@ impl WitnessObject {
     pub(super) async fn execute(
         &mut self,
         request: StoreRequest,
-    ) -> Result<Option<Record>, String> {
+    ) -> Result<Option<Record>, WitnessError> {
         let StoreRequest::Swap(record) = request else {
             return self.read().await.map(Some);
         };
@@ -123,7 +103,7 @@ impl WitnessObject {
 
     /// Ends the witness, so that no member can engage it any more. `claim`: the name of one that
     /// exists.
-    pub(super) async fn revoke(&mut self, claim: &str) -> Result<(), String> {
+    pub(super) async fn revoke(&mut self, claim: &str) -> Result<(), WitnessError> {
         for _ in 0..REVOCATIONS_MAX {
             let found = self.location.get_beside(&self.name, claim).await?;
             // No member accepts a missing or invalid record either.
@@ -132,33 +112,31 @@ impl WitnessObject {
             };
             self.execute(StoreRequest::Swap(record.revoked())).await?;
         }
-        Err("the other member is still using the witness".to_owned())
+        Err(WitnessError::StillInUse)
     }
 
-    pub(super) async fn read(&mut self) -> Result<Record, String> {
+    pub(super) async fn read(&mut self) -> Result<Record, WitnessError> {
         self.version = None;
         let found = self.location.get(&self.name).await?;
         self.accept(found)
     }
 
-    fn accept(&mut self, found: Option<(Bytes, ObjectVersion)>) -> Result<Record, String> {
-        let name = &self.name;
-        let unusable = |why: &str| {
-            format!(
-                "{}: {name} {why}: restore access to the original, or {REPLACE}",
-                self.location.url
-            )
+    fn accept(&mut self, found: Option<(Bytes, ObjectVersion)>) -> Result<Record, WitnessError> {
+        let unusable = |flaw| WitnessError::UnusableRecord {
+            url: self.location.url.clone(),
+            name: self.name.clone(),
+            flaw,
         };
-        let (content, version) = found.ok_or_else(|| unusable("is missing"))?;
+        let (content, version) = found.ok_or_else(|| unusable(RecordFlaw::Missing))?;
         let content = serde_json::from_slice::<StoredRecord>(&content)
             .ok()
             .filter(|it| it.format == FORMAT);
-        let content = content.ok_or_else(|| unusable("is corrupt, or has a newer format"))?;
+        let content = content.ok_or_else(|| unusable(RecordFlaw::Unreadable))?;
         if content.owner != self.owner {
-            return Err(unusable("belongs to another cluster"));
+            return Err(unusable(RecordFlaw::OtherCluster));
         }
         if content.serial < self.serial {
-            return Err(unusable("has been rolled back"));
+            return Err(unusable(RecordFlaw::RolledBack));
         }
         let record = Record {
             serial: content.serial,
@@ -181,7 +159,7 @@ impl WitnessObject {
         &self,
         record: Record,
         replaced: Option<ObjectVersion>,
-    ) -> Result<Option<ObjectVersion>, String> {
+    ) -> Result<Option<ObjectVersion>, WitnessError> {
         let content = serde_json::to_vec(&StoredRecord {
             format: FORMAT,
             owner: self.owner.clone(),
@@ -193,13 +171,8 @@ impl WitnessObject {
             holder: record.holder,
             takeover: (record.takeover.term, record.takeover.index),
         });
-        self.location
-            .put(
-                &self.name,
-                content.map_err(|error| error.to_string())?,
-                replaced,
-            )
-            .await
+        let content = content.map_err(|error| WitnessError::Request(Arc::new(error)))?;
+        self.location.put(&self.name, content, replaced).await
     }
 
     fn remember(&mut self, record: Record, version: ObjectVersion) -> Record {

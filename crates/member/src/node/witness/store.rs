@@ -6,6 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use etcd_base::types::BoxError;
+
 /// Identifies one write of an object.
 pub type ObjectVersion = [Option<String>; 2];
 
@@ -22,7 +24,7 @@ pub trait WitnessStore: Send + Sync {
         &self,
         location: &str,
         name: &str,
-    ) -> Result<Option<(Bytes, ObjectVersion)>, String>;
+    ) -> Result<Option<(Bytes, ObjectVersion)>, BoxError>;
     /// Like `get`, in a store that may deny access to a missing object. `sibling` exists, and needs
     /// the same permission.
     async fn get_beside(
@@ -30,7 +32,7 @@ pub trait WitnessStore: Send + Sync {
         location: &str,
         name: &str,
         _sibling: &str,
-    ) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+    ) -> Result<Option<(Bytes, ObjectVersion)>, BoxError> {
         self.get(location, name).await
     }
     /// Replaces this version, or else creates the object. `None`: the condition does not hold,
@@ -41,7 +43,7 @@ pub trait WitnessStore: Send + Sync {
         name: &str,
         content: Bytes,
         replaced: Option<ObjectVersion>,
-    ) -> Result<Option<ObjectVersion>, String>;
+    ) -> Result<Option<ObjectVersion>, BoxError>;
 }
 
 #[derive(Clone, Default)]

@@ -18,8 +18,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::claim::{CLAIM_INTERVAL, Claim};
-use super::health::{ClaimError, WitnessHealth};
-use super::object::{REVOKED, WitnessObject};
+use super::error::WitnessError;
+use super::health::WitnessHealth;
+use super::object::WitnessObject;
 use super::verdict;
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
@@ -177,16 +178,16 @@ impl WitnessTask {
                 update(health, |it| (it.claim, it.serial) = (Some(Ok(())), serial));
                 claim.renew(verified, serial).await
             }
-            Err(error @ ClaimError::Lost(..)) => {
+            Err(error) if error.lost_claim().is_some() => {
                 update(health, |it| it.claim = Some(Err(error)));
                 return Err(LOST_CLAIM_RETRY);
             }
             Err(_) if health.borrow().lost_claim().is_some() => return Err(LOST_CLAIM_RETRY),
-            Err(error) if health.borrow().claim != Some(Ok(())) => {
+            Err(error) if !health.borrow().has_claim() => {
                 update(health, |it| it.claim = Some(Err(error)));
                 return Err(CLAIM_RETRY);
             }
-            Err(ClaimError::Unavailable(text)) => Err(text),
+            Err(error) => Err(error),
         };
         update(health, |it| it.write = Some(renewed.clone().map(drop)));
         renewed.map_err(|_| CLAIM_RETRY)
@@ -206,15 +207,16 @@ async fn execute(
     health: &watch::Sender<WitnessHealth>,
     request: StoreRequest,
 ) -> StoreResponse {
-    let has_claim = |it: &WitnessHealth| it.claim == Some(Ok(()));
     let mut changes = health.subscribe();
     let is_settled =
-        |it: &WitnessHealth| has_claim(it) && it.test.is_some() || it.lost_claim().is_some();
+        |it: &WitnessHealth| it.has_claim() && it.test.is_some() || it.lost_claim().is_some();
     let _ = timeout(object.location.timeout, changes.wait_for(is_settled)).await;
     let state = health.borrow().clone();
     match state.lost_claim() {
-        Some((lost, _)) if lost.is_fencing() => return StoreResponse::Fenced,
-        _ if !has_claim(&state) || state.test != Some(Ok(())) => return StoreResponse::Unknown,
+        Some(lost) if lost.is_fencing() => return StoreResponse::Fenced,
+        _ if !state.has_claim() || !matches!(state.test, Some(Ok(()))) => {
+            return StoreResponse::Unknown;
+        }
         _ => object.expect_serial(state.serial),
     }
     let record = execute_once(object, health, request).await;
@@ -237,7 +239,7 @@ async fn execute_once(
 ) -> Option<Record> {
     let outcome = object.execute(request).await;
     update(health, |it| match (request, &outcome) {
-        (_, Ok(Some(record))) if record.is_revoked() => it.read = Some(Err(REVOKED.to_owned())),
+        (_, Ok(Some(record))) if record.is_revoked() => it.read = Some(Err(WitnessError::Revoked)),
         (_, Ok(Some(record))) => {
             (it.read, it.serial) = (Some(Ok(())), it.serial.max(record.serial));
             it.swap_error.take_if(|_| request != StoreRequest::Read);
@@ -265,7 +267,7 @@ pub(super) fn update(
         {
             Some(Ok(())) => tracing::info!("the witness is available"),
             Some(Err(error)) => tracing::warn!(
-                error,
+                %error,
                 "the witness is unavailable: the cluster tolerates no failure"
             ),
             None => {}

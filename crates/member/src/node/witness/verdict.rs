@@ -2,8 +2,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::conditions;
+use super::error::WitnessError;
 use super::object::{WitnessObject, witness_test_name};
 use crate::node::observer::Observer;
 use etcd_base::disk::{Disk, RealDisk, read_file, replace_file};
@@ -36,11 +38,16 @@ pub(super) async fn recall(
     observer: &Observer,
     member_dir: &Path,
     object: &WitnessObject,
-) -> Result<Option<String>, String> {
+) -> Result<Option<WitnessError>, WitnessError> {
     let path = path(member_dir, object.id);
     let saved = read_file(&RealDisk, &path);
-    if let Some(saved) = saved.map_err(|error| format!("read {}: {error}", path.display()))? {
-        return Ok(Some(String::from_utf8_lossy(&saved).into_owned()));
+    if let Some(saved) = saved.map_err(|error| WitnessError::VerdictFile {
+        path,
+        source: Arc::new(error),
+    })? {
+        return Ok(Some(WitnessError::Verdict(
+            String::from_utf8_lossy(&saved).into_owned(),
+        )));
     }
     let membership = observer.view().membership.clone();
     let recorded = membership.voters().map(|member| async {
