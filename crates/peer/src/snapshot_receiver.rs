@@ -8,7 +8,7 @@ use futures_util::stream;
 use futures_util::{StreamExt, TryStreamExt};
 use http::StatusCode;
 
-use super::codec::{self, SNAPSHOT_MESSAGE_BYTES_MAX};
+use super::codec::{self, Malformed, SNAPSHOT_MESSAGE_BYTES_MAX};
 use super::peers::Peers;
 use super::receiver::{SnapshotBody, SnapshotRejected};
 use super::rejection::{Rejection, WRONG_TYPE};
@@ -90,17 +90,27 @@ pub(super) async fn receive(
     Ok(())
 }
 
+#[derive(Debug, thiserror::Error)]
+enum NoMessage {
+    #[error("unexpected EOF")]
+    Ended,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+}
+
 /// Reads the message in front of a database. Also returns the first bytes of the database.
-async fn read_message(body: &mut SnapshotBody) -> Result<(Message, Bytes), String> {
+async fn read_message(body: &mut SnapshotBody) -> Result<(Message, Bytes), NoMessage> {
     let mut read = BytesMut::new();
     loop {
         let decoded = codec::decode(&mut read, SNAPSHOT_MESSAGE_BYTES_MAX);
-        if let Some(message) = decoded.map_err(|malformed| malformed.to_string())? {
+        if let Some(message) = decoded? {
             return Ok((message, read.freeze()));
         }
         match body.next().await {
-            None => return Err("unexpected EOF".to_owned()),
-            Some(piece) => read.extend_from_slice(&piece.map_err(|error| error.to_string())?),
+            None => return Err(NoMessage::Ended),
+            Some(piece) => read.extend_from_slice(&piece?),
         }
     }
 }

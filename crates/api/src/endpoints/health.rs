@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::member::ServedMember;
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
+use etcd_member::node::NodeError;
 use etcd_platform::metrics;
 use etcd_platform::net::response::{
     self, HttpResponse, checked, error, method_not_allowed, query_values,
@@ -18,7 +19,11 @@ pub(super) async fn health<B>(member: &impl ServedMember, request: &Request<B>) 
         return method_not_allowed(Some("GET"));
     }
     let result = health_of(member, request.uri()).await;
-    let reason = result.as_ref().err().map_or("", String::as_str);
+    let reason = result
+        .as_ref()
+        .err()
+        .map(Unhealthy::to_string)
+        .unwrap_or_default();
     // In etcd, "health" is a string.
     let output = json!({ "health": result.is_ok().to_string(), "reason": reason }).to_string();
     match result {
@@ -35,7 +40,20 @@ pub(super) async fn health<B>(member: &impl ServedMember, request: &Request<B>) 
     }
 }
 
-async fn health_of(member: &impl ServedMember, uri: &http::Uri) -> Result<(), String> {
+/// Why `/health` fails, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    #[error("ALARM {}", .0.as_str_name())]
+    Alarm(AlarmType),
+    #[error("ALARM UNKNOWN")]
+    UnknownAlarm,
+    #[error("RAFT NO LEADER")]
+    NoLeader,
+    #[error("RANGE ERROR:{0}")]
+    Read(NodeError),
+}
+
+async fn health_of(member: &impl ServedMember, uri: &http::Uri) -> Result<(), Unhealthy> {
     let excluded = query_values(uri, "exclude");
     let serializable = query_values(uri, "serializable")
         .first()
@@ -52,8 +70,8 @@ async fn health_of(member: &impl ServedMember, uri: &http::Uri) -> Result<(), St
             "serving /health false due to an alarm"
         );
         return Err(match kind {
-            AlarmType::Nospace | AlarmType::Corrupt => format!("ALARM {name}"),
-            AlarmType::None => "ALARM UNKNOWN".to_owned(),
+            AlarmType::Nospace | AlarmType::Corrupt => Unhealthy::Alarm(kind),
+            AlarmType::None => Unhealthy::UnknownAlarm,
         });
     }
     if serializable {
@@ -62,11 +80,11 @@ async fn health_of(member: &impl ServedMember, uri: &http::Uri) -> Result<(), St
     }
     if !member.has_leader() {
         tracing::warn!("serving /health false; no leader");
-        return Err("RAFT NO LEADER".to_owned());
+        return Err(Unhealthy::NoLeader);
     }
     member.linearizable_read().await.map_err(|error| {
-        tracing::warn!(error, "serving /health false; Range fails");
-        format!("RANGE ERROR:{error}")
+        tracing::warn!(%error, "serving /health false; Range fails");
+        Unhealthy::Read(error)
     })
 }
 
@@ -76,6 +94,16 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum CheckFailure {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
+    #[error(transparent)]
+    Read(#[from] NodeError),
 }
 
 const ALL_CHECKS: [Check; 4] = [
@@ -104,22 +132,22 @@ impl Check {
         }
     }
 
-    async fn run(self, member: &impl ServedMember) -> Result<(), String> {
+    async fn run(self, member: &impl ServedMember) -> Result<(), CheckFailure> {
         match self {
             Check::DataCorruption => {
                 let corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt;
                 if member.alarms().iter().any(corrupt) {
-                    Err("alarm activated: CORRUPT".to_owned())
+                    Err(CheckFailure::Corrupt)
                 } else {
                     Ok(())
                 }
             }
             // The member's state is in memory, so it is readable whenever the process responds.
             Check::SerializableRead => Ok(()),
-            Check::LinearizableRead => member.linearizable_read().await,
+            Check::LinearizableRead => Ok(member.linearizable_read().await?),
             Check::NonLearner => {
                 if member.is_learner() {
-                    Err("not supported for learner".to_owned())
+                    Err(CheckFailure::Learner)
                 } else {
                     Ok(())
                 }

@@ -9,9 +9,10 @@ use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{ClusterId, LeaseId, MemberId};
 use etcd_core::auth::Right;
-use etcd_core::mvcc::{KvHash, MvccError};
+use etcd_core::mvcc::KvHash;
 use etcd_member::node::{
-    CommandError, LeaseLeft, Meter, Node, NodeError, NodeHandle, Role, WitnessCommand,
+    CommandError, LeaseLeft, Meter, Node, NodeError, NodeHandle, Role, UnknownSender,
+    WitnessCommand,
 };
 use etcd_platform::net::response::HttpResponse;
 
@@ -23,8 +24,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
     fn is_read_replica(&self) -> bool;
-    /// Waits until a linearizable read is possible. Errors have the text that clients see.
-    fn linearizable_read(&self) -> impl Future<Output = Result<(), String>> + Send;
+    /// Waits until a linearizable read is possible.
+    fn linearizable_read(&self) -> impl Future<Output = Result<(), NodeError>> + Send;
     /// `None` until it is decided.
     fn cluster_version(&self) -> Option<String>;
     /// The version of the storage format, once known.
@@ -38,8 +39,10 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// Whether authentication is enabled, or may be because this member is still joining.
     fn may_require_login(&self) -> bool;
     /// Succeeds if the headers prove that a member has sent them.
-    fn verify_sender(&self, headers: &HeaderMap)
-    -> impl Future<Output = Result<(), String>> + Send;
+    fn verify_sender(
+        &self,
+        headers: &HeaderMap,
+    ) -> impl Future<Output = Result<(), UnknownSender>> + Send;
     /// Whether the user of a token has the root role.
     fn is_root(&self, kind: &TokenKind, token: &HeaderValue) -> impl Future<Output = bool> + Send;
     /// Makes a learner a voting member. `token` is passed on to the leader.
@@ -68,29 +71,38 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<String, CommandError>> + Send;
     /// Raft's state, in the format of `/debug/vars`.
     fn raft_status(&self) -> Value;
-    /// The hash of the history up to `revision` (0: all), and the current revision. Errors have
-    /// etcd's texts.
-    fn hash_kv(&self, revision: i64) -> impl Future<Output = Result<(KvHash, i64), String>> + Send;
+    /// The hash of the history up to `revision` (0: all), and the current revision.
+    fn hash_kv(
+        &self,
+        revision: i64,
+    ) -> impl Future<Output = Result<(KvHash, i64), NodeError>> + Send;
     /// Renews leases. Returns their TTLs; 0 for those that do not exist.
     fn keep_alive(
         &self,
         leases: &[LeaseId],
-    ) -> impl Future<Output = Result<Vec<i64>, String>> + Send;
+    ) -> impl Future<Output = Result<Vec<i64>, LeaseError>> + Send;
     /// Renews the leases that need no log entry for it. Returns their TTLs; 0 for all others.
     fn keep_live_alive(
         &self,
         leases: &[LeaseId],
-    ) -> impl Future<Output = Result<Vec<i64>, String>> + Send;
+    ) -> impl Future<Output = Result<Vec<i64>, NodeError>> + Send;
     /// The remaining time of a lease.
     fn lease_left(
         &self,
         lease: LeaseId,
         keys: bool,
-    ) -> impl Future<Output = Result<Option<LeaseLeft>, String>> + Send;
+    ) -> impl Future<Output = Result<Option<LeaseLeft>, LeaseError>> + Send;
 }
 
-/// etcd's error on members that do not track lease expiry.
-const NOT_PRIMARY: &str = "not a primary lessor";
+/// Why a request about a lease, which another member has forwarded, has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum LeaseError {
+    /// etcd's error on members that do not track lease expiry.
+    #[error("not a primary lessor")]
+    NotLeader,
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
 
 impl ServedMember for NodeHandle {
     fn alarms(&self) -> Vec<AlarmMember> {
@@ -109,8 +121,8 @@ impl ServedMember for NodeHandle {
         Node::is_read_replica(self)
     }
 
-    async fn linearizable_read(&self) -> Result<(), String> {
-        self.probe().await.map_err(|error| error.to_string())
+    async fn linearizable_read(&self) -> Result<(), NodeError> {
+        self.probe().await
     }
 
     fn cluster_version(&self) -> Option<String> {
@@ -144,7 +156,7 @@ impl ServedMember for NodeHandle {
         !own.is_some_and(|it| it.is_published()) || self.is_auth_enabled()
     }
 
-    async fn verify_sender(&self, headers: &HeaderMap) -> Result<(), String> {
+    async fn verify_sender(&self, headers: &HeaderMap) -> Result<(), UnknownSender> {
         self.senders.verify(headers).await
     }
 
@@ -213,42 +225,31 @@ impl ServedMember for NodeHandle {
         })
     }
 
-    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
+    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), NodeError> {
         let now = self.view().mvcc.revision();
-        match self.storage.hash_kv(&Meter::default(), revision).await {
-            Ok(hash) => Ok((hash, now)),
-            Err(NodeError::Read(MvccError::Compacted)) => {
-                Err("mvcc: required revision has been compacted".to_owned())
-            }
-            Err(NodeError::Read(MvccError::FutureRevision)) => {
-                Err("mvcc: required revision is a future revision".to_owned())
-            }
-            Err(other) => Err(other.to_string()),
-        }
+        let hash = self.storage.hash_kv(&Meter::default(), revision).await?;
+        Ok((hash, now))
     }
 
-    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
+    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, LeaseError> {
         if self.status().role != Role::Leader {
-            return Err(NOT_PRIMARY.to_owned());
+            return Err(LeaseError::NotLeader);
         }
-        self.leases
-            .keep_alive(leases)
-            .await
-            .map_err(|error| error.to_string())
+        Ok(self.leases.keep_alive(leases).await?)
     }
 
-    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
-        let ttls = self.leases.keep_live_alive(leases).await;
-        ttls.map_err(|error| error.to_string())
+    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
+        self.leases.keep_live_alive(leases).await
     }
 
-    async fn lease_left(&self, lease: LeaseId, keys: bool) -> Result<Option<LeaseLeft>, String> {
+    async fn lease_left(
+        &self,
+        lease: LeaseId,
+        keys: bool,
+    ) -> Result<Option<LeaseLeft>, LeaseError> {
         if self.status().role != Role::Leader {
-            return Err(NOT_PRIMARY.to_owned());
+            return Err(LeaseError::NotLeader);
         }
-        self.leases
-            .left(lease, keys)
-            .await
-            .map_err(|error| error.to_string())
+        Ok(self.leases.left(lease, keys).await?)
     }
 }

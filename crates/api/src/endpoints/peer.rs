@@ -4,6 +4,7 @@
 //! Once clients need credentials, a caller without a peer certificate gets no more here than from
 //! etcd (ADR 50).
 
+use std::fmt::Display;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -25,12 +26,13 @@ use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::{BoxError, LeaseId, MemberId};
 use etcd_core::machine::{APPLY_LEVEL, ApplyError};
 use etcd_core::membership::{ChangeRejected, MembershipError};
+use etcd_core::mvcc::MvccError;
 use etcd_http::listener::Bound;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
     BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
-    ProofKey, REPORT_PATH, WITNESS_PATH,
+    ProofKey, REPORT_PATH, UnknownSender, WITNESS_PATH,
 };
 use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
@@ -178,7 +180,9 @@ where
         let is_suspect = matches!(callers, Callers::Members)
             && may_be_from_page(&request, |host| is_own_host(member, host));
         let authorized = if is_suspect {
-            Box::pin(member.verify_sender(headers)).await
+            Box::pin(member.verify_sender(headers))
+                .await
+                .map_err(Unauthorized::NoMember)
         } else {
             authorize(endpoints, callers, headers).await
         };
@@ -214,15 +218,27 @@ fn clients_need_credentials<M: ServedMember>(endpoints: &PeerEndpoints<M>) -> bo
     endpoints.clients_need_certificates || endpoints.member.may_require_login()
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Unauthorized {
+    #[error(transparent)]
+    NoMember(UnknownSender),
+    #[error(
+        "there is no token of the root role (run etcdctl member promote at the leader), and {0}"
+    )]
+    NeitherRootNorMember(UnknownSender),
+}
+
 async fn authorize<M: ServedMember>(
     endpoints: &PeerEndpoints<M>,
     callers: Callers,
     headers: &HeaderMap,
-) -> Result<(), String> {
+) -> Result<(), Unauthorized> {
     let member = &endpoints.member;
     match callers {
         Callers::Members if clients_need_credentials(endpoints) => {
-            Box::pin(member.verify_sender(headers)).await
+            Box::pin(member.verify_sender(headers))
+                .await
+                .map_err(Unauthorized::NoMember)
         }
         Callers::MembersAndRoot if member.may_require_login() => {
             if let Some(token) = headers.get(AUTHORIZATION)
@@ -231,9 +247,7 @@ async fn authorize<M: ServedMember>(
                 return Ok(());
             }
             let verified = Box::pin(member.verify_sender(headers)).await;
-            verified.map_err(|reason| {
-                format!("there is no token of the root role (run etcdctl member promote at the leader), and {reason}")
-            })
+            verified.map_err(Unauthorized::NeitherRootNorMember)
         }
         Callers::Anyone | Callers::Members | Callers::MembersAndRoot => Ok(()),
     }
@@ -243,7 +257,7 @@ fn forbidden(
     member: &impl ServedMember,
     remote: &RemoteEnd,
     route: Route,
-    reason: &str,
+    reason: &Unauthorized,
 ) -> HttpResponse {
     static LINES: LazyLock<RateLimit<u8>> = LazyLock::new(RateLimit::default);
     let text = format!("{reason}; or use mutual TLS between the members");
@@ -373,6 +387,16 @@ async fn hash_kv(
     let body = read(request).await?;
     let asked: HashRequest = serde_json::from_slice(&body).map_err(malformed)?;
     let hash = member.hash_kv(asked.revision).await.map_err(|reason| {
+        let reason = match reason {
+            // Upstream etcd looks for these texts.
+            NodeError::Read(MvccError::Compacted) => {
+                "mvcc: required revision has been compacted".to_owned()
+            }
+            NodeError::Read(MvccError::FutureRevision) => {
+                "mvcc: required revision is a future revision".to_owned()
+            }
+            other => other.to_string(),
+        };
         tracing::warn!(
             "requested-revision" = asked.revision,
             error = reason,
@@ -427,7 +451,7 @@ fn malformed<E>(_: E) -> HttpResponse {
     error(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
-fn failed(reason: String) -> HttpResponse {
+fn failed(reason: impl Display) -> HttpResponse {
     error(StatusCode::BAD_REQUEST, reason)
 }
 
@@ -453,7 +477,7 @@ async fn decode_leases(request: Request<SnapshotBody>) -> Result<Vec<LeaseId>, H
     Ok(asked.leases.into_iter().map(LeaseId).collect())
 }
 
-fn renewed(ttls: Result<Vec<i64>, String>) -> Result<HttpResponse, HttpResponse> {
+fn renewed(ttls: Result<Vec<i64>, impl Display>) -> Result<HttpResponse, HttpResponse> {
     let ttls = ttls.map_err(failed)?;
     let leases = Vec::new();
     Ok(ok(PROTOBUF, Renewals { leases, ttls }.encode_to_vec()))

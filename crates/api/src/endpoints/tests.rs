@@ -17,7 +17,7 @@ mod drain;
 mod recorded;
 
 use super::client::{Endpoints, Traffic, serve_clients, serve_metrics};
-use super::member::ServedMember;
+use super::member::{LeaseError, ServedMember};
 use super::peer::{PeerEndpoints, serve_peers};
 use super::*;
 use crate::rpc::TokenKind;
@@ -26,10 +26,10 @@ use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::{ChangeRejected, MembershipError};
-use etcd_core::mvcc::KvHash;
+use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::*;
-use etcd_member::node::{CommandError, LeaseLeft, NodeError, WitnessCommand};
+use etcd_member::node::{CommandError, LeaseLeft, NodeError, UnknownSender, WitnessCommand};
 use etcd_platform::net::Address;
 use etcd_platform::net::response::{HttpResponse, JSON, ok, text};
 use etcd_platform::tls;
@@ -70,9 +70,9 @@ impl ServedMember for Fake {
         self.condition == Condition::Learner
     }
 
-    async fn linearizable_read(&self) -> Result<(), String> {
+    async fn linearizable_read(&self) -> Result<(), NodeError> {
         match self.condition {
-            Condition::NoQuorum => Err("etcdserver: request timed out".into()),
+            Condition::NoQuorum => Err(NodeError::Timeout),
             _ => Ok(()),
         }
     }
@@ -111,8 +111,8 @@ impl ServedMember for Fake {
         false
     }
 
-    async fn verify_sender(&self, _: &HeaderMap) -> Result<(), String> {
-        Err("no proof".to_owned())
+    async fn verify_sender(&self, _: &HeaderMap) -> Result<(), UnknownSender> {
+        Err(UnknownSender::NoProof)
     }
 
     async fn is_root(&self, _: &TokenKind, _: &HeaderValue) -> bool {
@@ -169,7 +169,7 @@ impl ServedMember for Fake {
         json!({ "id": "1" })
     }
 
-    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
+    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), NodeError> {
         match revision {
             0 => Ok((
                 KvHash {
@@ -180,21 +180,25 @@ impl ServedMember for Fake {
                 },
                 6,
             )),
-            ..3 => Err("mvcc: required revision has been compacted".into()),
-            _ => Err("mvcc: required revision is a future revision".into()),
+            ..3 => Err(MvccError::Compacted.into()),
+            _ => Err(MvccError::FutureRevision.into()),
         }
     }
 
-    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
+    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, LeaseError> {
         let ttl = |lease: &LeaseId| 60 * i64::from(lease.0 == 5);
         Ok(leases.iter().map(ttl).collect())
     }
 
-    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
-        self.keep_alive(leases).await
+    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
+        Ok(self.keep_alive(leases).await.unwrap())
     }
 
-    async fn lease_left(&self, lease: LeaseId, keys: bool) -> Result<Option<LeaseLeft>, String> {
+    async fn lease_left(
+        &self,
+        lease: LeaseId,
+        keys: bool,
+    ) -> Result<Option<LeaseLeft>, LeaseError> {
         let found = || LeaseLeft {
             seconds: 59,
             granted_seconds: 60,

@@ -205,7 +205,7 @@ impl Services {
             if self.node.view().auth.revision() == auth.revision() {
                 if let TokenKind::Jwt(jwt) = &self.limits.token_kind {
                     let token = jwt.sign(&name, auth.revision());
-                    response.token = token.map_err(Status::unknown)?;
+                    response.token = token.map_err(|error| Status::unknown(error.to_string()))?;
                 }
                 return Ok(response);
             }

@@ -3,7 +3,7 @@
 //! Simple tokens are random texts known to the members. JSON Web Tokens are signed, so members do
 //! not have to store them, and whoever has the key can issue them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use etcd_base::go::parse_duration;
 use etcd_base::secrets::file_name;
+use etcd_base::types::BoxError;
 use etcd_platform::tls::{self, TlsError};
 
 /// Default lifetime of JSON Web Tokens.
@@ -38,18 +39,53 @@ pub enum TokenKind {
 /// Why `--auth-token` cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenOptionError {
-    #[error("{0}")]
-    Invalid(String),
+    #[error(transparent)]
+    Invalid(OptionFlaw),
     /// The file may not be mounted or written yet.
-    #[error("{0}")]
-    KeyFile(String),
+    #[error(transparent)]
+    KeyFile(OptionFlaw),
+}
+
+/// The texts are etcd's where it has one.
+#[derive(Debug, thiserror::Error)]
+pub enum OptionFlaw {
+    #[error("auth: invalid auth options")]
+    Options,
+    #[error("auth: missing key data")]
+    MissingKey,
+    #[error("{option} {source}")]
+    Pem {
+        option: &'static str,
+        source: BoxError,
+    },
+    #[error(
+        "{option} {}: RSA keys for tokens need at least {JWT_RSA_BITS_MIN} bits; create one with openssl genrsa -out NEW_FILE \
+         {JWT_RSA_BITS_MIN}, give it to all members as priv-key, and remove or replace pub-key",
+        path.display()
+    )]
+    ShortKey { option: &'static str, path: PathBuf },
+    #[error("invalid priv-key: {0}")]
+    RejectedKey(KeyRejected),
+    #[error("invalid priv-key: the key type does not match sign-method")]
+    KeyType,
+    #[error("auth: public and private keys don't match")]
+    DifferentKeys,
+}
+
+/// Why a token cannot be created, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SigningError {
+    #[error("auth: token signing attempted with verify-only key")]
+    VerifyOnly,
+    #[error("key is invalid")]
+    InvalidKey,
 }
 
 impl TokenKind {
     /// Parses the option and loads the keys it refers to. Errors have etcd's texts where these
     /// exist.
     pub fn from_option(option: &str) -> Result<Self, TokenOptionError> {
-        let invalid = || TokenOptionError::Invalid("auth: invalid auth options".to_owned());
+        let invalid = || TokenOptionError::Invalid(OptionFlaw::Options);
         let mut parts = option.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut given: Vec<(&str, &str)> = Vec::new();
@@ -113,12 +149,11 @@ methods! {
 
 const JWT_RSA_BITS_MIN: usize = 2048;
 
-fn short_key(option: &str, path: &Path) -> String {
-    format!(
-        "{option} {}: RSA keys for tokens need at least {JWT_RSA_BITS_MIN} bits; create one with openssl genrsa -out NEW_FILE \
-         {JWT_RSA_BITS_MIN}, give it to all members as priv-key, and remove or replace pub-key",
-        path.display()
-    )
+fn short_key(option: &'static str, path: &Path) -> OptionFlaw {
+    OptionFlaw::ShortKey {
+        option,
+        path: path.to_owned(),
+    }
 }
 
 /// A key for signing.
@@ -131,16 +166,18 @@ enum Signer {
 
 impl Signer {
     /// Reads a key from the contents of a file. HMAC uses the bytes as they are.
-    fn read(scheme: Scheme, path: &Path, file: &[u8]) -> Result<Self, String> {
+    fn read(scheme: Scheme, path: &Path, file: &[u8]) -> Result<Self, OptionFlaw> {
         if let Scheme::Hmac(algorithm) = scheme {
             return Ok(Self::Hmac(Box::new(hmac::Key::new(algorithm, file))));
         }
-        let found =
-            tls::private_key(file).map_err(|defect| format!("priv-key {}", defect.at(path)))?;
+        let found = tls::private_key(file).map_err(|defect| OptionFlaw::Pem {
+            option: "priv-key",
+            source: defect.at(path).into(),
+        })?;
         // The library's errors cannot contain a key either.
         let rejected = |error: KeyRejected| match scheme {
             Scheme::Rsa(..) if error.description_() == "TooSmall" => short_key("priv-key", path),
-            _ => format!("invalid priv-key: {error}"),
+            _ => OptionFlaw::RejectedKey(error),
         };
         match (scheme, &found.item) {
             (Scheme::Rsa(encoding, _), PrivateKeyDer::Pkcs8(der)) => {
@@ -165,7 +202,7 @@ impl Signer {
                     signature::Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_pkcs8_der());
                 pair.map(Self::Ed25519).map_err(rejected)
             }
-            _ => Err("invalid priv-key: the key type does not match sign-method".to_owned()),
+            _ => Err(OptionFlaw::KeyType),
         }
     }
 
@@ -226,7 +263,7 @@ impl Jwt {
         use TokenOptionError::{Invalid, KeyFile};
         let invalid = |reason: &dyn std::fmt::Display| {
             tracing::error!(error = %reason, "problem loading JWT options");
-            "auth: invalid auth options".to_owned()
+            OptionFlaw::Options
         };
         let option = |name: &str| {
             let given = options.iter().find(|(known, _)| *known == name);
@@ -269,7 +306,7 @@ impl Jwt {
             let is_named =
                 !option("priv-key").is_empty() || !is_shared && !option("pub-key").is_empty();
             let kind = if is_named { KeyFile } else { Invalid };
-            return Err(kind("auth: missing key data".to_owned()));
+            return Err(kind(OptionFlaw::MissingKey));
         }
         let signer = if private.is_empty() {
             None
@@ -281,17 +318,19 @@ impl Jwt {
             (Some(own), true) => own,
             (own, _) => {
                 let given = tls::public_key(&public);
-                let given = given
-                    .map_err(|defect| KeyFile(format!("pub-key {}", defect.at(public_file))))?;
+                let given = given.map_err(|defect| {
+                    KeyFile(OptionFlaw::Pem {
+                        option: "pub-key",
+                        source: defect.at(public_file).into(),
+                    })
+                })?;
                 let bits =
                     tls::rsa_key_bits(&given).filter(|_| matches!(method.scheme, Scheme::Rsa(..)));
                 if bits.is_some_and(|bits| bits < JWT_RSA_BITS_MIN) {
                     return Err(KeyFile(short_key("pub-key", public_file)));
                 }
                 if own.is_some_and(|own| own != given) {
-                    return Err(KeyFile(
-                        "auth: public and private keys don't match".to_owned(),
-                    ));
+                    return Err(KeyFile(OptionFlaw::DifferentKeys));
                 }
                 given
             }
@@ -304,20 +343,22 @@ impl Jwt {
         })
     }
 
-    /// Creates a token. Errors have etcd's texts.
-    pub(super) fn sign(&self, username: &str, revision: u64) -> Result<String, &'static str> {
+    /// Creates a token.
+    pub(super) fn sign(&self, username: &str, revision: u64) -> Result<String, SigningError> {
         let header = json!({"alg": self.method.name, "typ": "JWT"});
         let end = jiff::Timestamp::now().as_second() + self.ttl.as_secs() as i64;
         let claims = json!({"exp": end, "revision": revision, "username": username});
         self.sign_parts(&header.to_string(), &claims.to_string())
     }
 
-    fn sign_parts(&self, header: &str, claims: &str) -> Result<String, &'static str> {
+    fn sign_parts(&self, header: &str, claims: &str) -> Result<String, SigningError> {
         let signer = self.signer.as_ref();
-        let signer = signer.ok_or("auth: token signing attempted with verify-only key")?;
+        let signer = signer.ok_or(SigningError::VerifyOnly)?;
         let encode = |part: &str| URL_SAFE_NO_PAD.encode(part);
         let text = format!("{}.{}", encode(header), encode(claims));
-        let signature = signer.sign(text.as_bytes()).ok_or("key is invalid")?;
+        let signature = signer
+            .sign(text.as_bytes())
+            .ok_or(SigningError::InvalidKey)?;
         Ok(format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
@@ -443,6 +484,7 @@ mod tests {
                 verifying
                     .sign("ann", 7)
                     .unwrap_err()
+                    .to_string()
                     .contains("verify-only")
             );
         }

@@ -74,7 +74,7 @@ pub use repair::online::Repairs;
 pub use repair::rebuild::{Rebuild, set_member_aside};
 pub use repair::serve::RepairServer;
 pub use repair::state::{RepairKind, RepairRequest, RepairState};
-pub use senders::Senders;
+pub use senders::{Senders, UnknownSender};
 pub use settings::{
     AutoCompaction, AutoRepair, CorruptionChecks, Identity, Logins, MEMORY_BUDGET_BYTES_MIN,
     Settings,

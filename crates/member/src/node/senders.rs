@@ -1,8 +1,9 @@
 //! Decides whether a request on the peer port comes from a member; see `proof`.
 
+use std::io;
 use std::sync::Arc;
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 
 use crate::node::observer::Observer;
@@ -10,6 +11,39 @@ use crate::node::peer_client::PeerClient;
 use crate::node::proof::{ConfirmedProofs, Proof, ProofKey, is_confirmation};
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
+
+/// Why a request does not count as a member's.
+#[derive(Debug, thiserror::Error)]
+pub enum UnknownSender {
+    #[error(
+        "the request has no proof of membership: if a member or etcd cluster has sent it, upgrade that host"
+    )]
+    NoProof,
+    #[error(
+        "the request was sent to a URL that is not a peer URL of member {own}: correct it with etcdctl member update"
+    )]
+    WrongUrl { own: MemberId },
+    #[error(transparent)]
+    Malformed(#[from] http::Error),
+    #[error("member {from} does not confirm the request at {} ({reason}): start it, and check that it is reachable there", urls.join(","))]
+    Unconfirmed {
+        from: MemberId,
+        urls: Vec<String>,
+        reason: NoConfirmation,
+    },
+    #[error(
+        "member {from} is not in this cluster: move its data away, and add it with etcdctl member add"
+    )]
+    NoMember { from: MemberId },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum NoConfirmation {
+    #[error("{0}")]
+    Response(StatusCode),
+    #[error(transparent)]
+    Unreachable(io::Error),
+}
 
 pub struct Senders {
     observer: Arc<Observer>,
@@ -43,27 +77,24 @@ impl Senders {
         self.confirmed.lock().replaced.remove(&id);
     }
 
-    /// Succeeds if a member confirms the proof in these headers. The error says what to do.
-    pub async fn verify(&self, headers: &HeaderMap) -> Result<(), String> {
-        let proof = Proof::of(headers).ok_or(
-            "the request has no proof of membership: if a member or etcd cluster has sent it, upgrade that host",
-        )?;
-        let (own, from) = (self.observer.id(), proof.from);
+    /// Succeeds if a member confirms the proof in these headers.
+    pub async fn verify(&self, headers: &HeaderMap) -> Result<(), UnknownSender> {
+        let proof = Proof::of(headers).ok_or(UnknownSender::NoProof)?;
+        let own = self.observer.id();
+        let from = proof.from;
         let membership = self.observer.view().membership.clone();
         let has_url = |urls: &[String]| urls.iter().any(|url| url == proof.url);
         let is_registered = membership
             .member(own)
             .is_some_and(|it| has_url(&it.peer_urls));
         if !is_registered && !has_url(&self.peer_urls) {
-            return Err(format!(
-                "the request was sent to a URL that is not a peer URL of member {own}: correct it with etcdctl member update"
-            ));
+            return Err(UnknownSender::WrongUrl { own });
         }
         let confirmed = &self.confirmed;
         if ProofKey::own().has_signed(&proof) || confirmed.lock().contains(&proof, &membership) {
             return Ok(());
         }
-        let question = proof.question().map_err(|error| error.to_string())?;
+        let question = proof.question()?;
         let sender = confirmed.lock().sender(&proof, &membership);
         if let Some(member) = sender {
             let reason = match self.client.ask(&member, &question).await {
@@ -71,13 +102,11 @@ impl Senders {
                     confirmed.lock().insert(&proof);
                     return Ok(());
                 }
-                Ok(response) => response.status().to_string(),
-                Err(error) => error.to_string(),
+                Ok(response) => NoConfirmation::Response(response.status()),
+                Err(error) => NoConfirmation::Unreachable(error),
             };
-            let urls = member.peer_urls.join(",");
-            return Err(format!(
-                "member {from} does not confirm the request at {urls} ({reason}): start it, and check that it is reachable there"
-            ));
+            let urls = member.peer_urls;
+            return Err(UnknownSender::Unconfirmed { from, urls, reason });
         }
         // A member that repeats the request for its replacement is registered as a learner already.
         if membership.is_removed(from) {
@@ -89,8 +118,6 @@ impl Senders {
                 }
             }
         }
-        Err(format!(
-            "member {from} is not in this cluster: move its data away, and add it with etcdctl member add"
-        ))
+        Err(UnknownSender::NoMember { from })
     }
 }

@@ -274,18 +274,23 @@ pub struct Replacement {
     pub(crate) others: Vec<String>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read {} ({source}): run etcd cluster repair --replace", path.display())]
+pub struct UnreadableRequest {
+    path: PathBuf,
+    source: io::Error,
+}
+
 impl RepairRequest {
     /// An unreadable request is an error: without it, a member whose data is set aside would look
     /// like a new one.
-    pub fn load(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Self>, String> {
+    pub fn load(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Self>, UnreadableRequest> {
         let path = member_dir.join(REQUEST_FILE);
-        let unreadable = |error: &dyn std::fmt::Display| {
-            let path = path.display();
-            format!("cannot read {path} ({error}): run etcd cluster repair --replace")
+        let read = || {
+            let content = read_file(disk, &path)?;
+            Ok(content.map(|it| serde_json::from_slice(&it)).transpose()?)
         };
-        let content = read_file(disk, &path).map_err(|error| unreadable(&error))?;
-        let request = content.map(|content| serde_json::from_slice(&content));
-        request.transpose().map_err(|error| unreadable(&error))
+        read().map_err(|source| UnreadableRequest { path, source })
     }
 
     pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {

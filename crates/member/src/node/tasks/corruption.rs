@@ -6,6 +6,7 @@
 //! is logged and exported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,19 @@ struct PeerHash {
     hash: KvHash,
     /// Its current revision.
     revision: i64,
+}
+
+/// Why a member has returned no hash.
+#[derive(Debug, thiserror::Error)]
+enum NoHash {
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Unreachable(#[from] io::Error),
+    #[error("{response}")]
+    Rejected { response: String },
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
 }
 
 /// The other members, each with its response if there was one.
@@ -288,12 +302,12 @@ impl HashChecker {
             let response = self.ask(member, revision, limit).await;
             let response = response.inspect_err(|error| {
                 tracing::warn!(
-                    "local-member-id" = %self.observer.id(),
-                    "requested-revision" = revision,
-                    "remote-peer-id" = %MemberId(member.id),
-                    error,
-                    "failed hash kv request"
-                );
+                                    "local-member-id" = %self.observer.id(),
+                                    "requested-revision" = revision,
+                                    "remote-peer-id" = %MemberId(member.id),
+                %error,
+                "failed hash kv request"
+                                );
             });
             (MemberId(member.id), response.ok())
         }))
@@ -305,7 +319,7 @@ impl HashChecker {
         member: &Member,
         revision: i64,
         limit: Duration,
-    ) -> Result<PeerHash, String> {
+    ) -> Result<PeerHash, NoHash> {
         let question = serde_json::json!({ "revision": revision }).to_string();
         let query = member.is_learner.then(|| format!("?{LEARNER_HASH_QUERY}"));
         let request = Request::get(format!("/members/hashkv{}", query.unwrap_or_default()))
@@ -314,15 +328,14 @@ impl HashChecker {
                 "x-etcd-cluster-id",
                 self.observer.identity.cluster_id.to_string(),
             )
-            .body(Bytes::from(question))
-            .map_err(|error| error.to_string())?;
-        let response = self.client.ask_slow(member, &request, limit).await;
-        let response = response.map_err(|error| error.to_string())?;
+            .body(Bytes::from(question))?;
+        let response = self.client.ask_slow(member, &request, limit).await?;
         if response.status() != StatusCode::OK {
-            return Err(String::from_utf8_lossy(response.body()).trim().to_owned());
+            return Err(NoHash::Rejected {
+                response: String::from_utf8_lossy(response.body()).trim().to_owned(),
+            });
         }
-        let response: HashResponse =
-            serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
+        let response: HashResponse = serde_json::from_slice(response.body())?;
         Ok(PeerHash {
             hash: KvHash {
                 hash: response.hash,
