@@ -45,7 +45,7 @@ use etcd_base::pb::etcdserverpb::{
     LeaseCheckpointResponse, LeaseGrantResponse, LeaseRevokeResponse, Member, PutResponse,
     RangeResponse, ResponseHeader, TxnResponse,
 };
-use etcd_base::pb::raftpb::{ConfChange, ConfState};
+use etcd_base::pb::raftpb::ConfChange;
 use etcd_base::types::{LeaseId, Revision};
 use etcd_storage::store::{Bucket, BucketWrite, Change, Checkpoint};
 

@@ -19,6 +19,25 @@ const FORMAT: u32 = 1;
 /// deleted.
 const VERSION_AGE_MAX: Duration = Duration::from_millis(500);
 
+/// How often a revocation is tried against concurrent swaps.
+const REVOCATIONS_MAX: usize = 5;
+
+#[derive(Serialize, Deserialize)]
+struct StoredRecord {
+    format: u32,
+    /// The cluster, restore and witness IDs.
+    owner: String,
+    serial: u64,
+    term: u64,
+    vote: u64,
+    mark_term: u64,
+    mark_index: u64,
+    holder: u64,
+    /// Its term and index. Records of 0.2.0+d6e76ab lack this field.
+    #[serde(default)]
+    takeover: (u64, u64),
+}
+
 fn stem(cluster: ClusterId, witness: u64) -> String {
     format!("{cluster}-{witness:x}")
 }
