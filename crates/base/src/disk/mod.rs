@@ -1,6 +1,6 @@
 //! The file system as the storage modules see it: a few operations with explicit durability.
 //!
-//! There are two implementations: [`RealDisk`], and [`SimulatedDisk`], which can lose power between
+//! There are two implementations: [`RealDisk`], and `SimulatedDisk` in tests, which can lose power between
 //! any two calls and whose calls can be made to fail. The write-ahead log and the database run on
 //! either, so the behaviour after a power failure is tested on production code.
 //!
@@ -19,6 +19,7 @@ mod real;
 mod replace;
 mod reserve;
 mod scratch;
+#[cfg(any(test, feature = "test-support"))]
 mod simulated;
 mod space;
 mod unreadable;
@@ -35,6 +36,7 @@ pub use real::{RealDisk, open_file, operations};
 pub use replace::{StagedFile, replace_file, sync_parent};
 pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;
+#[cfg(any(test, feature = "test-support"))]
 pub use simulated::{Fault, SimulatedDisk};
 pub use space::{DiskCapacity, capacity, unreserved_capacity};
 pub use unreadable::{Unreadable, read_around};

@@ -347,6 +347,7 @@ impl History {
     }
 
     /// The order of a key's rows across blocks is checked by its leaf.
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn check_invariants(&self, tag_next: u32, limits: &StoreLimits) {
         assert!(self.recent.len() < limits.recent_rows_max);
         assert!(self.recent.iter().all(|row| row.tag() < tag_next));
@@ -366,6 +367,7 @@ impl History {
         }
     }
 
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn block_count(&self) -> usize {
         self.blocks().count()
     }

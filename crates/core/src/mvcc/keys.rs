@@ -46,6 +46,7 @@ impl<'a> KeyRef<'a> {
         self.to_vec().into()
     }
 
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn compare(self, key: &[u8]) -> Ordering {
         let (head, tail) = key.split_at(self.prefix.len().min(key.len()));
         self.prefix.cmp(head).then_with(|| self.rest.cmp(tail))
@@ -200,6 +201,7 @@ impl Keys {
         right
     }
 
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn check_invariants(&self) {
         assert_eq!(self.start(self.len()), self.bytes.len(), "unused bytes");
         assert!(

@@ -472,10 +472,12 @@ impl Leaf {
         self.tag_next = self.entries.len() as u32;
     }
 
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn block_count(&self) -> usize {
         self.history.block_count()
     }
 
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn check_invariants(&self, limits: &StoreLimits) {
         self.keys.check_invariants();
         self.history.check_invariants(self.tag_next, limits);

@@ -75,6 +75,7 @@ impl StoreLimits {
     };
 
     /// For tests.
+    #[cfg(any(test, feature = "test-support"))]
     pub const SMALL: &Self = &Self {
         leaf_keys_max: 8,
         inner_children_max: 8,

@@ -32,6 +32,7 @@ mod fork;
 mod growth;
 mod hash;
 mod history;
+#[cfg(any(test, feature = "test-support"))]
 mod invariants;
 mod keys;
 mod leaf;
@@ -73,6 +74,7 @@ pub use engine::{ColdReads, Mvcc, Pruned};
 pub use fork::Fork;
 pub use growth::Growth;
 pub use hash::{CompactionHashes, KvHash};
+#[cfg(any(test, feature = "test-support"))]
 pub use invariants::Shape;
 pub use levels::Visible;
 pub use limits::StoreLimits;

@@ -53,6 +53,7 @@ impl Tallies {
     }
 
     /// Holds only while no compaction is being pruned.
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn check_invariants(&self, tree: &Tree) {
         assert!(self.prefixes.is_sorted_by(|a, b| a.0 < b.0));
         for (at, (prefix, parent)) in self.prefixes.iter().enumerate() {

@@ -4,7 +4,7 @@
 //! yields the synced watchers of every changed key. An event is encoded once with and once without
 //! its previous pair, as needed, and the deliveries of all streams share those bytes.
 //!
-//! Invariants, which [`Hub::check_invariants`] checks in tests:
+//! Invariants, which `Hub::check_invariants` checks in tests:
 //! - A synced watcher is in `live`. Any other is in `behind`, and in its stream's `unsynced` set
 //!   under its `next`.
 //! - A watcher is in `future` exactly if its start revision has not been reached.
@@ -186,6 +186,7 @@ impl Hub {
     }
 
     /// For tests: panics unless the index, the streams and the counts agree with the watchers.
+    #[cfg(any(test, feature = "test-support"))]
     pub fn check_invariants(&self) {
         assert_eq!(self.behind.check_invariants(&self.watchers), self.unsynced);
         let synced = self.watchers.len() - self.unsynced;

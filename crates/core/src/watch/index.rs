@@ -60,6 +60,7 @@ impl Index {
     }
 
     /// Returns the number of its watchers.
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn check_invariants(&self, watchers: &Slab<Watcher>) -> usize {
         let mut count = self.ranges.check_invariants(watchers);
         for head in &self.keys {

@@ -49,6 +49,7 @@ impl RangeTree {
     }
 
     /// Returns the number of watchers in the tree.
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn check_invariants(&self, watchers: &Slab<Watcher>) -> usize {
         let nodes = self.check_below(watchers, self.root, u64::MAX);
         assert_eq!(nodes.len(), self.nodes.len(), "unreachable node");
@@ -58,6 +59,7 @@ impl RangeTree {
     }
 
     /// Returns the nodes of a subtree in order.
+    #[cfg(any(test, feature = "test-support"))]
     fn check_below(
         &self,
         watchers: &Slab<Watcher>,

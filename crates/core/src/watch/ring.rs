@@ -31,6 +31,7 @@ pub(super) fn leave(watchers: &mut Slab<Watcher>, watcher: u32) -> Option<u32> {
 }
 
 /// Returns the number of watchers in the ring.
+#[cfg(any(test, feature = "test-support"))]
 pub(super) fn check_invariants(watchers: &Slab<Watcher>, head: u32) -> usize {
     let (mut at, mut count) = (head, 0);
     while count == 0 || at != head {

@@ -119,6 +119,7 @@ impl RecordCache {
     }
 
     /// Panics if the index or the size is wrong.
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn check_invariants(&self) {
         for (number, shard) in self.shards.iter().enumerate() {
             let shard = shard.lock();

@@ -325,6 +325,7 @@ impl Values {
     }
 
     /// For tests: panics if recent changes have a gap, or if the cache's index or size is wrong.
+    #[cfg(any(test, feature = "test-support"))]
     pub fn check_invariants(&self) {
         let recent = self.recent.read();
         for (main, batch) in (recent.base..).zip(&recent.batches) {
