@@ -520,7 +520,7 @@ mod tests {
         for option in ["priv-key", "pub-key"] {
             let given = format!("{option}={}", file.path().display());
             let error = jwt(&format!("sign-method=RS512,{given}")).unwrap_err();
-            assert_eq!(error, short_key(option, file.path()));
+            assert_eq!(error, short_key(option, file.path()).to_string());
         }
     }
 
