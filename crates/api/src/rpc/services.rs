@@ -204,8 +204,8 @@ impl Services {
         )
     }
 
-    /// [`Services::leader_guard`] for streams without an end, which would keep their connections open
-    /// when the member stops.
+    /// [`Services::leader_guard`] for streams without an end, which would keep their connections
+    /// open when the member stops.
     pub(super) fn endless_guard(
         &self,
         headers: &HeaderMap,
@@ -213,8 +213,8 @@ impl Services {
         or_stopped(self.streams_end.clone(), self.leader_guard(headers))
     }
 
-    /// [`Services::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can
-    /// reach another member before its leases expire.
+    /// [`Services::endless_guard`] for keep-alives. It ends the stream sooner, so that the client
+    /// can reach another member before its leases expire.
     pub(super) fn renewal_guard(
         &self,
         headers: &HeaderMap,

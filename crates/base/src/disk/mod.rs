@@ -1,8 +1,8 @@
 //! The file system as the storage modules see it: a few operations with explicit durability.
 //!
-//! There are two implementations: [`RealDisk`], and `SimulatedDisk` in tests, which can lose power between
-//! any two calls and whose calls can be made to fail. The write-ahead log and the database run on
-//! either, so the behaviour after a power failure is tested on production code.
+//! There are two implementations: [`RealDisk`], and `SimulatedDisk` in tests, which can lose power
+//! between any two calls and whose calls can be made to fail. The write-ahead log and the database
+//! run on either, so the behaviour after a power failure is tested on production code.
 //!
 //! Durability is what POSIX guarantees:
 //! - written data and a changed size are durable after [`DiskFile::sync_data`];

@@ -1,4 +1,5 @@
-//! [`RaftAdapter`]: the adapter for the `raft` crate's `RawNode`, and the only code that accesses its internals.
+//! [`RaftAdapter`]: wraps the `raft` crate's `RawNode`, and is the only code that accesses its
+//! internals.
 //!
 //! Many of them are public but undocumented. `node/tests.rs` has a test for each assumption about
 //! them.

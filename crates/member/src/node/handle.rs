@@ -146,12 +146,12 @@ impl Node {
         self.proposals.propose_with(None, None, caller, command)
     }
 
-    /// Waits until [`NodeHandle::view`] includes every write acknowledged before this call.
+    /// Waits until [`Node::view`] includes every write acknowledged before this call.
     pub fn read_index(&self) -> impl Future<Output = Result<(), NodeError>> + Send {
         self.proposals.read_index()
     }
 
-    /// Like [`NodeHandle::read_index`], but always goes through the raft thread, which proves that
+    /// Like [`Node::read_index`], but always goes through the raft thread, which proves that
     /// it is alive.
     pub async fn read_index_from_raft(&self) -> Result<(), NodeError> {
         self.proposals.read_index_from_raft().await
@@ -159,7 +159,8 @@ impl Node {
 
     /// How much of a wait for Raft this member's WAL can explain.
     pub fn sync_time(&self, wait: &std::ops::Range<std::time::Instant>) -> std::time::Duration {
-        let (status, now) = (&self.observer.wal_status, std::time::Instant::now());
+        let status = &self.observer.wal_status;
+        let now = std::time::Instant::now();
         let age = status.write_age(self.observer.clock.now_milliseconds());
         status.syncs.share_of(wait, now - age..now)
     }
@@ -241,7 +242,7 @@ impl Node {
         self.read_pool.begin(client, ReadKind::Call).await
     }
 
-    /// Like [`NodeHandle::begin_read`], for a read that lasts until its client has received it.
+    /// Like [`Node::begin_read`], for a read that lasts until its client has received it.
     pub async fn begin_streamed_read(&self, client: &Meter) -> Result<LongRead, NodeError> {
         self.read_pool.begin(client, ReadKind::Stream).await
     }
@@ -274,7 +275,8 @@ impl Node {
         view: Arc<Published>,
         request: TxnRequest,
     ) -> Result<Result<Response, MvccError>, NodeError> {
-        let (read, pool) = (self.begin_read(client).await?, self.read_pool.clone());
+        let read = self.begin_read(client).await?;
+        let pool = self.read_pool.clone();
         read.step_of(view.mvcc.write_txn_work(&request), move |_| {
             let (outline, reads) = view.mvcc.read_nested(&request)?;
             if reads.is_empty() {

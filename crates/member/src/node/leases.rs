@@ -323,7 +323,8 @@ impl Leases {
         loop {
             let mut has_waited = false;
             for (lease, ttl) in leases.iter().zip(&mut ttls).filter(|(_, ttl)| **ttl != 0) {
-                let (request, began) = (LeaseKeepAliveRequest { id: lease.0 }, Instant::now());
+                let request = LeaseKeepAliveRequest { id: lease.0 };
+                let began = Instant::now();
                 let response: Option<LeaseKeepAliveResponse> =
                     self.ask_leader("/leases", &request).await?;
                 *ttl = response.map_or(0, |response| response.ttl);

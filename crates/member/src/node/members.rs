@@ -243,7 +243,8 @@ impl Members {
                 .member(id)
                 .map(|it| it.is_learner)
         };
-        let (before, was_learner) = (self.observer.status(), is_learner());
+        let before = self.observer.status();
+        let was_learner = is_learner();
         let response = self.client.ask_leader(&request, is_final).await;
         let has_new_term = self.observer.status().term != before.term;
         let response = response.map_err(|error| match error {

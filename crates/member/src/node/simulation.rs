@@ -330,7 +330,7 @@ impl Pipeline {
         });
     }
 
-    /// Like [`Node::propose`](crate::node::Node::propose), but the caller chooses the ID and the bytes, and may wait for
+    /// Like `Node::propose`, but the caller chooses the ID and the bytes, and may wait for
     /// room in raft's queue.
     pub fn propose(
         &mut self,

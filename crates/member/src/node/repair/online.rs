@@ -214,8 +214,8 @@ impl Repairs {
         result
     }
 
-    /// If the database is unusable because of corruption, or a thread has failed with `error` because
-    /// of that, requests a rebuild and returns the diagnosis. Blocks.
+    /// If the database is unusable because of corruption, or a thread has failed with `error`
+    /// because of that, requests a rebuild and returns the diagnosis. Blocks.
     pub(crate) fn fatal_corruption(&self, error: Option<&BoxError>) -> Option<Diagnosis> {
         let reason = match (
             self.stored.reader.failure(),
@@ -287,8 +287,8 @@ impl Repairs {
         Ok(())
     }
 
-    /// Verifies the log, and retires corrupt segments: a running member has in memory what it needs of
-    /// them. Returns the number of bytes verified.
+    /// Verifies the log, and retires corrupt segments: a running member has in memory what it needs
+    /// of them. Returns the number of bytes verified.
     async fn repair_log(&self) -> Result<u64, BoxError> {
         loop {
             let (bytes, corrupt) = self.scrubber.log().await?;
@@ -317,8 +317,8 @@ impl Repairs {
         }
     }
 
-    /// Makes the segments before the current one unnecessary, and retires them up to the corrupt one.
-    /// Needs a quorum.
+    /// Makes the segments before the current one unnecessary, and retires them up to the corrupt
+    /// one. Needs a quorum.
     async fn retire(&self, corrupt: &CorruptSegment) -> Result<bool, NodeError> {
         // Any entry will do: the snapshot record must be for one in the current segment.
         let entry = Command::Alarm(AlarmRequest::default());
@@ -344,8 +344,8 @@ impl Repairs {
         Ok(false)
     }
 
-    /// Stops a member whose database is corrupt but still usable, if the cluster can spare it and can
-    /// help.
+    /// Stops a member whose database is corrupt but still usable, if the cluster can spare it and
+    /// can help.
     async fn stop_for_rebuild(&self) -> Option<Failure> {
         let state = self.tracker.state();
         let reason = state

@@ -70,7 +70,8 @@ impl Scrubber {
             return Ok((0, Some(Diagnosis::new(cause.clone(), cause))));
         }
         let corrupt_block = self.blocks().await?;
-        let (mut scrub, mut failures) = (TreeScrub::default(), 0);
+        let mut scrub = TreeScrub::default();
+        let mut failures = 0;
         loop {
             let mut outcome = Ok(false);
             match self.storage.scrub_view().await? {
@@ -155,8 +156,8 @@ impl Scrubber {
                     .step(scrub, |scrub| scrub.step())
                     .await?;
             }
-            // A segment may have been purged in the meantime, so only corruption that is found twice
-            // counts.
+            // A segment may have been purged in the meantime, so only corruption that is found
+            // twice counts.
             let corrupt = corrupt?;
             if corrupt.is_none() || corrupt == suspected {
                 return Ok((scrub.bytes, corrupt));

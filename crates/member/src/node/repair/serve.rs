@@ -54,7 +54,8 @@ impl RepairServer {
         let from = number(headers, &protocol::FROM, 16);
         let sender = from.and_then(|id| membership.member(MemberId(id)));
         let is_same = |it: &Member| {
-            let (known, ids) = (self.directories.lock(), named_directories(headers));
+            let known = self.directories.lock();
+            let ids = named_directories(headers);
             has_same_data(identity.restore_id, headers, it.is_published())
                 && known.compare(MemberId(it.id), &ids) == History::Same
         };
@@ -130,7 +131,8 @@ impl RepairServer {
 
     async fn replace(&self, body: &[u8]) -> Result<HttpResponse, BoxError> {
         let asked: Replacement = serde_json::from_slice(body)?;
-        let (old, new) = (MemberId(asked.old_id), MemberId(asked.new_id));
+        let old = MemberId(asked.old_id);
+        let new = MemberId(asked.new_id);
         let confirmed = self.proposals.read_index_from_raft().await;
         confirmed.map_err(|error| format!("the other members have no quorum ({error})"))?;
         let membership = self.observer.view().membership.clone();

@@ -324,7 +324,6 @@ pub(crate) fn assemble(
 
     // The stages.
     let apply_context = ApplyContext {
-        observer: observer.clone(),
         host: host.clone(),
         raft: raft.clone(),
         apply: apply.clone(),
@@ -344,7 +343,6 @@ pub(crate) fn assemble(
         warning_apply_duration: settings.warning_apply_duration,
     };
     let raft_context = RaftContext {
-        observer: observer.clone(),
         host: host.clone(),
         disk_space: disk_space.clone(),
         settings: settings.clone(),
@@ -354,7 +352,6 @@ pub(crate) fn assemble(
         witness_requests: witness_sender,
     };
     let checkpoint_context = CheckpointContext {
-        observer: observer.clone(),
         raft: raft.clone(),
         values: values.clone(),
         read_pool: read_pool.clone(),
@@ -367,8 +364,23 @@ pub(crate) fn assemble(
     let current_keys = move || published.load().mvcc.clone();
     let log = LogReader::new(disk, &settings.wal_dir);
     let stages = Stages {
-        apply: ApplyStage::new(state, apply_inputs, checkpoint, apply_context).map_err(failed)?,
-        raft: RaftStage::new(driver, raft_inputs, wal, apply, fetch, raft_context),
+        apply: ApplyStage::new(
+            state,
+            apply_inputs,
+            checkpoint,
+            observer.clone(),
+            apply_context,
+        )
+        .map_err(failed)?,
+        raft: RaftStage::new(
+            driver,
+            raft_inputs,
+            wal,
+            apply,
+            fetch,
+            observer.clone(),
+            raft_context,
+        ),
         wal: WalStage::new(
             opened.wal,
             wal_inputs,
@@ -381,6 +393,7 @@ pub(crate) fn assemble(
         checkpoint: CheckpointStage::new(
             opened.store,
             checkpoint_inputs,
+            observer.clone(),
             checkpoint_context,
             limits.shrink_gain_bytes,
         ),

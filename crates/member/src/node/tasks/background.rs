@@ -1,4 +1,4 @@
-//! What a member does once it has started: publishing itself, and starting the first election early.
+//! A member that has started publishes itself, and may start the first election early.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,8 @@ pub(crate) async fn until_no_v2_keys(
         let membership = observer.view().membership.clone();
         membership.member(own).is_some_and(|it| it.is_published())
     };
-    let (mut began, mut reported) = (Instant::now(), None);
+    let mut began = Instant::now();
+    let mut reported = None;
     while v2_keys.are_followed() && !is_published() {
         let leader = MemberId(observer.raft_status.leader());
         if leader.0 == 0 {

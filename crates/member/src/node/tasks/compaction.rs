@@ -28,8 +28,8 @@ impl Compactor {
         }
     }
 
-    /// Keeps the history of the last `period`: samples the revision ten times per period and compacts
-    /// at the oldest sample, at most once per hour (or per period, if that is shorter).
+    /// Keeps the history of the last `period`: samples the revision ten times per period and
+    /// compacts at the oldest sample, at most once per hour (or per period, if that is shorter).
     async fn compact_periodically(&self, period: Duration) {
         let interval = period.min(Duration::from_secs(3600));
         let sample_every = (interval / SAMPLES_PER_PERIOD).max(Duration::from_millis(1));

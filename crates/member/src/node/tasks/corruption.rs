@@ -74,7 +74,8 @@ pub(crate) struct HashChecker {
 }
 
 impl HashChecker {
-    /// Compares this member's data with the other members'. If it differs, this member must not serve.
+    /// Compares this member's data with the other members'. If it differs, this member must not
+    /// serve.
     pub(crate) async fn check_before_serving(&self) -> Result<(), Failure> {
         let own = self.observer.id();
         tracing::info!(
@@ -96,7 +97,8 @@ impl HashChecker {
         let responses = self
             .ask_voters(&ours, began.elapsed().min(INITIAL_HASH_TIME_MAX))
             .await;
-        let (others, compared) = (responses.len(), comparable(&ours, &responses).count());
+        let others = responses.len();
+        let compared = comparable(&ours, &responses).count();
         let differs = |response: &PeerHash| {
             response.hash.compact_revision == ours.compact_revision
                 && response.hash.hash != ours.hash

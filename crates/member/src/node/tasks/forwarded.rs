@@ -154,10 +154,8 @@ async fn propose(
         let _ = proposals.send(RaftInput::Message(Box::new(message)));
         return;
     };
-    let (meter, left) = (
-        Meter::default(),
-        deadline.saturating_duration_since(Instant::now()),
-    );
+    let meter = Meter::default();
+    let left = deadline.saturating_duration_since(Instant::now());
     let turn = admission.acquire(&meter, Tenant::Member(message.from), work, left);
     let (Some(mut permit), Some(entry)) = (turn.await, message.entries.pop()) else {
         return;

@@ -239,7 +239,8 @@ impl SpaceKeeper {
             let unit = now.unit(self.wal_segment_bytes);
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
             if now.wal_bytes.is_some() {
-                let (directory, size) = (volume.directory.clone(), demand.reserve_bytes(unit));
+                let directory = volume.directory.clone();
+let size = demand.reserve_bytes(unit);
                 *self.disk_space.wal_reserve.lock() = Some((self.disk.clone(), directory, size));
                 *self.disk_space.wal_volume.lock() =
                     (Some(now.free_bytes), now.database_bytes.is_none());
@@ -288,7 +289,8 @@ impl SpaceKeeper {
     /// Gives up preallocated space first, and then the oldest entries: followers may need any of
     /// them.
     fn adjust_wal(&mut self, verdict: SpaceVerdict) {
-        let (is_tight, excess_bytes) = (verdict.state.is_tight, verdict.wal_excess_bytes);
+        let is_tight = verdict.state.is_tight;
+        let excess_bytes = verdict.wal_excess_bytes;
         let reclaim = self.disk_space.reclaimer();
         if is_tight != self.has_small_segments {
             let bytes = self.wal_segment_bytes;

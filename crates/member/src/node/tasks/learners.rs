@@ -20,7 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Never ends.
 pub(crate) async fn run(observer: Arc<Observer>, client: Arc<PeerClient>) {
-    let (metrics, began) = (metrics::global(), Instant::now());
+    let metrics = metrics::global();
+    let began = Instant::now();
     let mut lags = BTreeMap::<String, LearnerLag>::new();
     loop {
         sleep(INTERVAL).await;
@@ -40,7 +41,8 @@ pub(crate) async fn run(observer: Arc<Observer>, client: Arc<PeerClient>) {
         .await;
         let mut before = std::mem::take(&mut lags);
         for (learner, response) in learners.into_iter().zip(responses) {
-            let (id, label) = (MemberId(learner.id), MemberId(learner.id).to_string());
+            let id = MemberId(learner.id);
+            let label = MemberId(learner.id).to_string();
             let mut lag = before.remove(&label).unwrap_or_default();
             metrics
                 .learner_connected

@@ -86,7 +86,8 @@ pub(crate) struct SnapshotSender {
 impl SnapshotSender {
     /// Serves the members for which raft wants a snapshot.
     pub(crate) async fn run(self, mut wanted: mpsc::UnboundedReceiver<u64>) {
-        let (mut attempts, warnings) = (HashMap::new(), RateLimit::default());
+        let mut attempts = HashMap::new();
+        let warnings = RateLimit::default();
         while let Some(to) = wanted.recv().await {
             let now = Instant::now();
             let attempt = SnapshotAttempt::after(attempts.remove(&to), now);

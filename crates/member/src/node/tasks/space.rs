@@ -34,7 +34,8 @@ impl QuotaMonitor {
     /// Never ends.
     pub(crate) async fn run(self) {
         let quota_bytes = self.quota_bytes.unwrap_or(i64::MAX);
-        let (mut samples, mut commits) = (Vec::new(), CommitHistory::default());
+        let mut samples = Vec::new();
+        let mut commits = CommitHistory::default();
         loop {
             Box::pin(self.record_end_of_alarm()).await;
             tokio::time::sleep(INTERVAL).await;
@@ -160,8 +161,8 @@ impl QuotaMonitor {
         }
     }
 
-    /// Records that this member has no alarm, so that one which appears in its name is known to be the
-    /// operator's.
+    /// Records that this member has no alarm, so that one which appears in its name is known to be
+    /// the operator's.
     async fn record_end_of_alarm(&self) {
         let tracker = &self.tracker;
         let is_over = || !self.space_alarm.is_raised() && !self.disk_space.blocks_writes();

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::node::messages::{AfterCheckpoint, ApplyInput, CheckpointInput, Installed};
+use crate::node::observer::Observer;
 use crate::node::queue::{OrderedOutbox, Receiver, Sender};
 use crate::node::startup::lines;
 use crate::node::startup::state::Received;
@@ -37,6 +38,7 @@ pub(crate) struct ApplyStage {
     /// While this outbox has a backlog, the stage takes no input. That bounds the memory of changes
     /// that await a checkpoint.
     checkpoints: OrderedOutbox<CheckpointInput>,
+    observer: Arc<Observer>,
     context: Arc<ApplyContext>,
     phase: Phase,
     next_timer: Instant,
@@ -53,11 +55,7 @@ enum Phase {
 
 impl PipelineStage for ApplyStage {
     fn step(&mut self) -> Stepped {
-        if !self.checkpoints.flush()
-            || self
-                .context
-                .watches
-                .is_congested(self.context.observer.clock.now())
+        if !self.checkpoints.flush() || self.context.watches.is_congested(self.observer.clock.now())
         {
             return Ok(Next::Retry);
         }
@@ -72,8 +70,7 @@ impl PipelineStage for ApplyStage {
             },
             Phase::Stopping => return Ok(Next::Stopped),
         }
-        self.context
-            .observer
+        self.observer
             .published
             .rounds
             .fetch_add(1, Ordering::Relaxed);
@@ -99,16 +96,18 @@ impl ApplyStage {
         (state, snapshot_index): (State, u64),
         inputs: Receiver<ApplyInput>,
         checkpoints: Sender<CheckpointInput>,
+        observer: Arc<Observer>,
         context: ApplyContext,
     ) -> Result<Self, Fatal> {
         let context = Arc::new(context);
         Ok(Self {
-            applier: Applier::new(state, snapshot_index, context.clone())?,
+            applier: Applier::new(state, snapshot_index, observer.clone(), context.clone())?,
             inputs,
             checkpoints: OrderedOutbox::new(checkpoints),
             phase: Phase::Applying,
-            next_timer: context.observer.clock.now() + TIMER,
+            next_timer: observer.clock.now() + TIMER,
             stale_members: None,
+            observer,
             context,
         })
     }
@@ -116,7 +115,8 @@ impl ApplyStage {
     /// Applies queued entries as one batch with a single publication, and then at most one other
     /// input.
     fn take_inputs(&mut self) -> Result<(), Fatal> {
-        let (mut entries, mut other) = (Vec::new(), None);
+        let mut entries = Vec::new();
+        let mut other = None;
         while other.is_none() && entries.len() < self.context.limits.batch_entries {
             match self.inputs.take() {
                 Some(ApplyInput::Entries(more)) if entries.is_empty() => entries = more,
@@ -126,14 +126,8 @@ impl ApplyStage {
             }
         }
         if is_planted(Fault::StaleMembers) && self.context.raft.has_ended() {
-            self.stale_members.get_or_insert(
-                self.context
-                    .observer
-                    .published
-                    .load()
-                    .membership
-                    .conf_state(),
-            );
+            self.stale_members
+                .get_or_insert(self.observer.published.load().membership.conf_state());
         }
         if !entries.is_empty() {
             self.applier.apply_batch(entries)?;
@@ -157,7 +151,7 @@ impl ApplyStage {
 
     /// Does the pruning and checkpointing that is due.
     fn maintain(&mut self) -> Result<Next, Fatal> {
-        let now = self.context.observer.clock.now();
+        let now = self.observer.clock.now();
         self.applier.compact(now)?;
         if now >= self.next_timer {
             self.next_timer = now + TIMER;
@@ -193,7 +187,7 @@ impl ApplyStage {
     }
 
     fn begin_install(&mut self, received: Box<Received>) {
-        lines::installing("applying", &self.context.observer, received.applied());
+        lines::installing("applying", &self.observer, received.applied());
         metrics::global().snapshot_apply_in_progress.set(1);
         let (responder, state) = oneshot::channel();
         let then = self.applier.abandon();
@@ -212,7 +206,7 @@ impl ApplyStage {
         failpoint::hit("applyAfterOpenSnapshot");
         let index = state.machine.applied_index();
         waiting.extend(self.applier.compactions.clear());
-        self.applier = Applier::new(state, index, self.context.clone())?;
+        self.applier = Applier::new(state, index, self.observer.clone(), self.context.clone())?;
         for then in waiting {
             self.applier.after_compactions(then);
         }
@@ -220,8 +214,8 @@ impl ApplyStage {
         metrics::global().snapshot_apply_in_progress.set(0);
         lines::installing(
             "applied",
-            &self.context.observer,
-            (index, self.context.observer.published.term()),
+            &self.observer,
+            (index, self.observer.published.term()),
         );
         Ok(())
     }

@@ -66,7 +66,6 @@ const VALUE_CACHE_PART: u64 = 256;
 
 /// What the stage uses besides its queue and the database.
 pub(crate) struct CheckpointContext {
-    pub(crate) observer: Arc<Observer>,
     pub(crate) raft: Sender<RaftInput>,
     pub(crate) values: Arc<Values>,
     pub(crate) read_pool: Arc<ReadPool>,
@@ -83,6 +82,7 @@ pub(crate) struct CheckpointStage {
     pub(crate) store: Store,
     pub(crate) inputs: Receiver<CheckpointInput>,
     raft: OrderedOutbox<RaftInput>,
+    observer: Arc<Observer>,
     context: Arc<CheckpointContext>,
     /// Size of the entries since the last snapshot record.
     unmarked_log_bytes: usize,
@@ -115,7 +115,8 @@ impl PipelineStage for CheckpointStage {
                 responder,
                 mut then,
             }) => {
-                let (state, mut waiting) = (self.install(*received)?, self.sweeps.clear());
+                let state = self.install(*received)?;
+                let mut waiting = self.sweeps.clear();
                 // The new state may have an unfinished compaction, which these have to wait for.
                 waiting.extend(then.extract_if(.., |it| it.awaits_sweeps()));
                 let running = self.defragmentation.take_if(|it| it.has_callers());
@@ -136,8 +137,7 @@ impl PipelineStage for CheckpointStage {
             return Ok(Next::Now);
         }
         let has_readers = !self.pins.is_empty() || self.store.has_replaced();
-        let next_release =
-            has_readers.then(|| self.context.observer.clock.now() + READERS_INTERVAL);
+        let next_release = has_readers.then(|| self.observer.clock.now() + READERS_INTERVAL);
         Ok(Next::Input(
             next_sweep.into_iter().chain(next_release).min(),
         ))
@@ -156,12 +156,13 @@ impl CheckpointStage {
     pub(crate) fn new(
         store: Store,
         inputs: Receiver<CheckpointInput>,
+        observer: Arc<Observer>,
         context: CheckpointContext,
         shrink_gain_bytes: u64,
     ) -> Self {
         let mut this = Self {
             pins: Pins::new(),
-            revision: context.observer.published.load().mvcc.revision(),
+            revision: observer.published.load().mvcc.revision(),
             file: FileState::default(),
             sweeps: Sweeps::new(
                 context.settings.compaction_pause,
@@ -173,8 +174,9 @@ impl CheckpointStage {
             shrink: ShrinkPolicy::new(
                 context.settings.wal_segment_bytes,
                 shrink_gain_bytes,
-                context.observer.clock.now(),
+                observer.clock.now(),
             ),
+            observer,
             context: Arc::new(context),
             unmarked_log_bytes: 0,
             defragmentation: None,
@@ -185,7 +187,8 @@ impl CheckpointStage {
     }
 
     fn write(&mut self, task: CheckpointTask) -> Result<(), StoreError> {
-        let (checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
+        let checkpoint = task.checkpoint;
+        let log_bytes = task.log_bytes;
         let written_bytes = self.commit(|store| store.write(&checkpoint))?;
         self.context.disk_space.written(task.disk_bytes);
         self.context.values.durable(task.revision);
@@ -194,7 +197,7 @@ impl CheckpointStage {
             .checkpoint_lag_bytes
             .add(-(log_bytes as i64));
         self.measure();
-        let status = &self.context.observer.checkpoint_status;
+        let status = &self.observer.checkpoint_status;
         let index = checkpoint.applied_index;
         status.index.store(index, Ordering::Release);
         self.unmarked_log_bytes += log_bytes;
@@ -213,7 +216,8 @@ impl CheckpointStage {
     /// Takes the step of a sweep that is due. Returns when the next one is.
     fn sweep(&mut self) -> Result<Option<Instant>, StoreError> {
         let context = self.context.clone();
-        let began = context.observer.clock.now();
+        let observer = self.observer.clone();
+        let began = observer.clock.now();
         match self.sweeps.next_step() {
             Some(due) if due <= began => {}
             later => return Ok(later),
@@ -224,22 +228,22 @@ impl CheckpointStage {
         };
         self.retain(&needs, compacted)?;
         context.values.prune(compacted);
-        let deadline = began + SWEEP_STEP * context.observer.checkpoint_status.scale() as u32;
+        let deadline = began + SWEEP_STEP * observer.checkpoint_status.scale() as u32;
         let limits = (compacted, self.removals_max());
-        let (mut sweeps, mut swept) = (std::mem::take(&mut self.sweeps), Swept::default());
+        let mut sweeps = std::mem::take(&mut self.sweeps);
+        let mut swept = Swept::default();
         failpoint::hit("compactBeforeCommitBatch");
         self.commit(|store| {
             store.remove(|remover| {
-                swept =
-                    sweeps.fill(remover, limits, || context.observer.clock.now() >= deadline)?;
+                swept = sweeps.fill(remover, limits, || observer.clock.now() >= deadline)?;
                 Ok(())
             })
         })?;
         failpoint::hit("compactAfterCommitBatch");
         context.values.forget(&swept.removed);
         self.measure();
-        let size_bytes = context.observer.published.load().size_bytes;
-        let then = sweeps.stepped(&swept, (began, context.observer.clock.now()), size_bytes);
+        let size_bytes = observer.published.load().size_bytes;
+        let then = sweeps.stepped(&swept, (began, observer.clock.now()), size_bytes);
         self.sweeps = sweeps;
         then.into_iter().for_each(|then| self.perform(then));
         self.begin_due_defragmentation();
@@ -326,7 +330,7 @@ impl CheckpointStage {
         self.measure();
         // The log already has this snapshot record.
         self.unmarked_log_bytes = 0;
-        let status = &context.observer.checkpoint_status;
+        let status = &self.observer.checkpoint_status;
         status.index.store(index, Ordering::Release);
         Ok(state)
     }
@@ -356,9 +360,7 @@ impl CheckpointStage {
                 let _ =
                     responder.send(view.inspect(|view| self.pins.hold_for_scrub(view, self.file)));
             }
-            AfterCheckpoint::Sweep(sweep) => {
-                self.sweeps.push(*sweep, self.context.observer.clock.now())
-            }
+            AfterCheckpoint::Sweep(sweep) => self.sweeps.push(*sweep, self.observer.clock.now()),
             AfterCheckpoint::Mark => {}
             AfterCheckpoint::Run(run) => run(&mut self.store),
             AfterCheckpoint::Defragment(responder) => self.next_defragmentation.push(responder),
@@ -369,17 +371,17 @@ impl CheckpointStage {
         self.begin_requested_defragmentation();
         let size = self.store.size().unwrap_or_default();
         let is_idle = self.defragmentation.is_none() && self.sweeps.is_empty();
-        if is_idle && self.shrink.is_due(size, self.context.observer.clock.now()) {
+        if is_idle && self.shrink.is_due(size, self.observer.clock.now()) {
             match self.admit_defragmentation() {
                 Ok(()) => {
                     self.defragmentation = Some(Defragmentation::begin(
-                        self.context.observer.clock,
+                        self.observer.clock,
                         &self.store,
                         Vec::new(),
                     ))
                 }
                 Err(error) => {
-                    self.shrink.failed(self.context.observer.clock.now());
+                    self.shrink.failed(self.observer.clock.now());
                     tracing::warn!(path = %self.store.path().display(), %error, "failed to shrink the database file; its free space will be reused");
                 }
             }
@@ -398,7 +400,7 @@ impl CheckpointStage {
         self.store.abandon_defragmentation();
         let callers = std::mem::take(&mut self.next_defragmentation);
         self.defragmentation = Some(Defragmentation::begin(
-            self.context.observer.clock,
+            self.observer.clock,
             &self.store,
             callers,
         ));
@@ -423,10 +425,8 @@ impl CheckpointStage {
         &mut self,
         work: impl FnOnce(&mut Store) -> Result<R, StoreError>,
     ) -> Result<R, StoreError> {
-        let (clock, status) = (
-            self.context.observer.clock,
-            &self.context.observer.checkpoint_status,
-        );
+        let clock = self.observer.clock;
+        let status = &self.observer.checkpoint_status;
         status.begin(clock.now_milliseconds());
         let result = work(&mut self.store);
         status.end(clock.now_milliseconds());
@@ -439,14 +439,12 @@ impl CheckpointStage {
             return;
         };
         (self.file.bytes, self.file.content_bytes) = (size.allocated_bytes, size.in_use_bytes);
-        (self.context.observer.checkpoint_status.generation)
-            .store(self.file.generation, Ordering::Relaxed);
+        (self.observer.checkpoint_status.generation).store(self.file.generation, Ordering::Relaxed);
         metrics::global()
             .db_physical_size
             .set(self.file.bytes as i64);
         let budget_bytes = self.context.settings.memory_budget_bytes;
-        self.context
-            .observer
+        self.observer
             .checkpoint_status
             .rescale(self.file.bytes, budget_bytes);
         let cache_bytes = (size.in_use_bytes / VALUE_CACHE_PART).min(budget_bytes / 4);
@@ -493,7 +491,7 @@ impl CheckpointStage {
     }
 
     fn report_progress(&self) {
-        *self.context.observer.checkpoint_status.defragmented.lock() =
+        *self.observer.checkpoint_status.defragmented.lock() =
             self.store.defragmentation_progress();
     }
 
@@ -504,11 +502,8 @@ impl CheckpointStage {
             let is_copied = outcome.is_ok();
             let took = defragmentation.end(&self.store, outcome);
             match self.store.size() {
-                Ok(size) if is_copied => {
-                    self.shrink
-                        .copied(size, took, self.context.observer.clock.now())
-                }
-                _ => self.shrink.failed(self.context.observer.clock.now()),
+                Ok(size) if is_copied => self.shrink.copied(size, took, self.observer.clock.now()),
+                _ => self.shrink.failed(self.observer.clock.now()),
             }
         }
     }
@@ -516,14 +511,15 @@ impl CheckpointStage {
     /// Writes a snapshot record to the log if a snapshot is due or after a number of bytes, and
     /// deletes log segments no longer needed.
     fn mark_in_log(&mut self, checkpoint: Checkpoint, snapshot: Option<u64>, members: &Membership) {
-        let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
+        let index = checkpoint.applied_index;
+        let term = checkpoint.applied_term;
         let is_due = snapshot.is_some();
         if !is_due && self.unmarked_log_bytes < UNMARKED_LOG_BYTES_MAX {
             return;
         }
         if let Some(former_index) = snapshot {
             tracing::info!(
-                "local-member-id" = %self.context.observer.id(),
+                "local-member-id" = %self.observer.id(),
                 "local-member-applied-index" = index,
                 "local-member-snapshot-index" = former_index,
                 "local-member-snapshot-count" = self.context.settings.snapshot_entries,

@@ -44,7 +44,6 @@ const INPUTS_PER_ROUND_MAX: usize = 512;
 
 /// What the stage uses besides the queues of other stages.
 pub(crate) struct RaftContext {
-    pub(crate) observer: Arc<Observer>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) settings: Arc<Settings>,
@@ -64,6 +63,7 @@ pub(crate) struct RaftStage {
     wal: OrderedOutbox<WalTask>,
     /// Committed entries and snapshots share this queue, so they reach the state machine in order.
     apply: OrderedOutbox<ApplyInput>,
+    observer: Arc<Observer>,
     context: RaftContext,
     next_tick: Instant,
     /// The applied membership that raft was last given.
@@ -94,7 +94,7 @@ impl PipelineStage for RaftStage {
         }
         // Detect a pause of the process before taking inputs, so that the pause does not count
         // against their deadlines.
-        self.notice_pause(self.context.observer.clock.now());
+        self.notice_pause(self.observer.clock.now());
         if !self.drain()? {
             // The backlogs can be dropped: their contents are either unacknowledged or already in
             // the WAL.
@@ -103,7 +103,7 @@ impl PipelineStage for RaftStage {
             self.apply.finish(ApplyInput::Stop);
             return Ok(Next::Now);
         }
-        let now = self.context.observer.clock.now();
+        let now = self.observer.clock.now();
         self.tick(now);
         if self
             .held_writes
@@ -113,8 +113,7 @@ impl PipelineStage for RaftStage {
             self.release_writes()?;
         }
         let is_behind = self.act()?;
-        self.context
-            .observer
+        self.observer
             .raft_status
             .rounds
             .fetch_add(1, Ordering::Relaxed);
@@ -137,17 +136,19 @@ impl RaftStage {
         wal: Sender<WalTask>,
         apply: Sender<ApplyInput>,
         fetches: Sender<Fetch>,
+        observer: Arc<Observer>,
         context: RaftContext,
     ) -> Self {
-        let membership = context.observer.published.load().membership.clone();
+        let membership = observer.published.load().membership.clone();
         let mut this = Self {
             driver,
             inputs,
             fetches: OrderedOutbox::new(fetches),
             wal: OrderedOutbox::new(wal),
             apply: OrderedOutbox::new(apply),
-            next_tick: context.observer.clock.now() + context.tick,
+            next_tick: observer.clock.now() + context.tick,
             membership,
+            observer,
             context,
             received: None,
             offered: Vec::new(),
@@ -179,7 +180,7 @@ impl RaftStage {
             if let Some((request, ticks)) = self.driver.unconfirmed_reads() {
                 // Includes the tick that follows, which may be the reader's last.
                 let waited = tick * (ticks as u32 + 1);
-                let timeout = self.context.observer.request_timeout;
+                let timeout = self.observer.request_timeout;
                 self.slow_reads.observe(request, waited, timeout, now);
             }
             self.driver
@@ -253,8 +254,7 @@ impl RaftStage {
                     let mut received = Some(received);
                     if self.driver.core.takes_snapshot(index) {
                         self.received = received.take();
-                        self.context
-                            .observer
+                        self.observer
                             .raft_status
                             .snapshot_index
                             .store(index, Ordering::Release);
@@ -301,13 +301,7 @@ impl RaftStage {
     fn checkpointed(&mut self, index: u64) -> u64 {
         let (free_bytes, is_database_elsewhere) = *self.context.disk_space.wal_volume.lock();
         self.driver.core.report_space(Space {
-            database_bytes: self
-                .context
-                .observer
-                .published
-                .load()
-                .size_bytes
-                .unsigned_abs(),
+            database_bytes: self.observer.published.load().size_bytes.unsigned_abs(),
             free_bytes,
             is_database_elsewhere,
         });
@@ -328,7 +322,7 @@ impl RaftStage {
 
     fn receive(&mut self, message: Message) -> Result<(), Rejected> {
         let from = MemberId(message.from);
-        let status = &self.context.observer.raft_status;
+        let status = &self.observer.raft_status;
         if message.msg_type == MessageType::MsgAppend as i32 && from.0 == status.leader() {
             status
                 .leader_commit_index
@@ -379,16 +373,16 @@ impl RaftStage {
         self.publish_witness();
         let has_backlog = !(self.wal.flush() & self.fetches.flush() & self.apply.flush());
         let driver = &self.driver;
-        let status = &self.context.observer.raft_status;
+        let status = &self.observer.raft_status;
         let has_persisted = status
             .awaits_persisted
             .request(has_backlog || driver.awaits_persisted(), || {
-                self.context.observer.wal_status.persisted() > persisted
+                self.observer.wal_status.persisted() > persisted
             });
         let has_applied = status
             .awaits_applied
             .request(has_backlog || driver.awaits_applied(), || {
-                self.context.observer.published.applied_index() > applied
+                self.observer.published.applied_index() > applied
             });
         Ok(has_persisted || has_applied)
     }
@@ -396,7 +390,7 @@ impl RaftStage {
     /// Reads the progress of the `wal` and `apply` stages. Returns the number of the last durable
     /// write, and the applied index.
     fn poll_progress(&mut self) -> Result<(u64, u64), Fatal> {
-        let state = self.context.observer.published.load();
+        let state = self.observer.published.load();
         let applied = state.applied_index;
         if !Arc::ptr_eq(&state.membership, &self.membership) {
             self.membership = state.membership.clone();
@@ -412,7 +406,7 @@ impl RaftStage {
             // Reads must stop skipping the read index before a new member receives any entry.
             self.publish_sole_leader();
         }
-        let persisted = self.context.observer.wal_status.persisted();
+        let persisted = self.observer.wal_status.persisted();
         self.driver.core.persisted(persisted);
         self.driver.applied(applied);
         Ok((persisted, applied))
@@ -423,7 +417,7 @@ impl RaftStage {
         if let Some(state) = actions.state {
             self.publish_leadership(state);
         }
-        let commit_index = &self.context.observer.raft_status.commit_index;
+        let commit_index = &self.observer.raft_status.commit_index;
         commit_index.store(self.driver.committed(), Ordering::Release);
         if actions.install.is_some() {
             failpoint::hit("raftBeforeApplySnap");
@@ -469,7 +463,7 @@ impl RaftStage {
         }
         for (waiter, rejected) in actions.refused {
             let error = match rejected {
-                RequestRejected::TimedOut => self.context.observer.timeout(),
+                RequestRejected::TimedOut => self.observer.timeout(),
                 rejected => rejected.into(),
             };
             let _ = waiter.responder.send(Err(error));
@@ -519,7 +513,7 @@ impl RaftStage {
         if self.is_cut_off() {
             state.leader = 0;
         }
-        let status = &self.context.observer.raft_status;
+        let status = &self.observer.raft_status;
         let role = match state.role {
             etcd_core::raft::Role::Leader => Role::Leader,
             etcd_core::raft::Role::Candidate | etcd_core::raft::Role::PreCandidate => {
@@ -548,7 +542,7 @@ impl RaftStage {
             if state.leader != 0 {
                 metrics.leader_changes.inc();
             }
-            let now = self.context.observer.clock.now_milliseconds();
+            let now = self.observer.clock.now_milliseconds();
             status.led_since.store(now.max(1), Ordering::Release);
             status.leader.store(state.leader, Ordering::Release);
             status.leader_changed.send_replace(state.leader);
@@ -557,7 +551,7 @@ impl RaftStage {
 
     fn publish_sole_leader(&self) {
         let is_sole = self.driver.core.is_sole_leader();
-        let status = &self.context.observer.raft_status;
+        let status = &self.observer.raft_status;
         status.sole_leader.store(is_sole, Ordering::Release);
     }
 
@@ -570,7 +564,7 @@ impl RaftStage {
         if let (None, Some(reason)) = (before, status.and_then(|it| it.rejected)) {
             tracing::warn!(%reason, "the witness does not vote for this member: waiting for the other one");
         }
-        *self.context.observer.raft_status.witness.lock() = status;
+        *self.observer.raft_status.witness.lock() = status;
     }
 
     fn log(&self, line: &LogLine) {
@@ -580,7 +574,7 @@ impl RaftStage {
                 tracing::info!(target: "raft", message_id, "{}", line.text);
             }
             (LineKind::LeadsAlone, _) => {
-                lines::fast_forwarding(self.context.observer.id(), &self.context.settings)
+                lines::fast_forwarding(self.observer.id(), &self.context.settings)
             }
             (LineKind::General, LineLevel::Info) => tracing::info!(target: "raft", "{}", line.text),
             (LineKind::General, LineLevel::Warning) => {

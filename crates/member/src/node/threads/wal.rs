@@ -172,7 +172,8 @@ impl WalStage {
                 .observe_duration(began.elapsed());
         }
         self.sync()?;
-        let (status, mut group) = (&self.observer.wal_status, std::mem::take(&mut self.group));
+        let status = &self.observer.wal_status;
+        let mut group = std::mem::take(&mut self.group);
         let first = group.iter().find_map(|write| write.entries.first());
         let entries = first.map(|first| first.index..=self.wal.last_index());
         status.syncs.push(entries, began..Instant::now());

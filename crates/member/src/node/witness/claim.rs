@@ -113,14 +113,16 @@ impl Claim {
                 current: tokens.current,
                 next: tokens.next.clone(),
             });
-            let (path, content) = (self.path.clone(), content.unwrap_or_default());
+            let path = self.path.clone();
+            let content = content.unwrap_or_default();
             let saved =
                 tokio::task::spawn_blocking(move || replace_file(&RealDisk, &path, &content)).await;
             saved
                 .unwrap_or_else(|error| Err(io::Error::other(error)))
                 .map_err(|error| self.file_error(error))?;
         }
-        let (name, token) = (&self.name, tokens.next);
+        let name = &self.name;
+        let token = tokens.next;
         let written = self.location.put(name, token.clone(), version).await?;
         // The conflict may be with an earlier attempt. Otherwise the next verification shows whose
         // write it was.

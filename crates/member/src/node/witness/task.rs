@@ -124,8 +124,8 @@ impl WitnessTask {
                         let was_failing = is_failing(&health.borrow());
                         sleep(CLAIM_RETRY).await;
                         let mut changes = health.subscribe();
-                        // After a rollback of the bucket, a fenced member waits until this one finds
-                        // its own claim lost too.
+                        // After a rollback of the bucket, a fenced member waits until this one
+                        // finds its own claim lost too.
                         let is_due = |it: &WitnessHealth| {
                             it.serial > serial || is_failing(it) && !was_failing
                         };

@@ -58,7 +58,8 @@ impl Node {
     /// are prefetched before the proposal, so that the apply thread does not stall other writes.
     /// Range reads are deferred instead.
     fn cold_records(&self, caller: &Caller, command: &Command) -> Vec<Revision> {
-        let (values, mut needed) = (&self.values, Vec::new());
+        let values = &self.values;
+        let mut needed = Vec::new();
         match command {
             Command::Put(put) if reads_previous(put) => needed.push(KeyRange::new(&put.key, &[])),
             Command::Txn(txn) if values.is_cold() => {

@@ -54,7 +54,6 @@ const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// What the stage keeps up to date, and where the results of entries go.
 pub(crate) struct ApplyContext {
-    pub(crate) observer: Arc<Observer>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) raft: Sender<RaftInput>,
     /// The stage's own queue.
@@ -80,6 +79,7 @@ pub(crate) struct Applier {
     pub(crate) machine: Machine,
     /// Effects to be sent once the published state shows them.
     unpublished_effects: Vec<Effect>,
+    observer: Arc<Observer>,
     context: Arc<ApplyContext>,
     pub(super) compactions: Compactions,
     checkpoint: CheckpointDue,
@@ -131,14 +131,14 @@ impl Applier {
     pub(super) fn new(
         state: State,
         snapshot_index: u64,
+        observer: Arc<Observer>,
         context: Arc<ApplyContext>,
     ) -> Result<Self, Fatal> {
-        let (machine, former_auth) = (
-            state.machine,
-            context.observer.published.load().auth.clone(),
-        );
+        let machine = state.machine;
+        let former_auth = observer.published.load().auth.clone();
         // Built before the locks are taken, since keep-alives need them.
-        let (leases, zones) = (Expiry::of(machine.leases()), zones::lease_zones(&machine));
+        let leases = Expiry::of(machine.leases());
+        let zones = zones::lease_zones(&machine);
         context
             .lease_state
             .deadlines
@@ -158,18 +158,21 @@ impl Applier {
             checkpoint: CheckpointDue::new(
                 machine.applied_index(),
                 snapshot_index,
-                context.observer.clock.now(),
+                observer.clock.now(),
             ),
             machine,
             unpublished_effects: Vec::new(),
-            compactions: Compactions::new(CompactionContext {
-                observer: context.observer.clone(),
-                host: context.host.clone(),
-                admission: context.admission.clone(),
-                apply: context.apply.clone(),
-                prune_keys: context.limits.prune_keys,
-            }),
+            compactions: Compactions::new(
+                observer.clone(),
+                CompactionContext {
+                    host: context.host.clone(),
+                    admission: context.admission.clone(),
+                    apply: context.apply.clone(),
+                    prune_keys: context.limits.prune_keys,
+                },
+            ),
             meter: ApplyMeter::new(context.warning_apply_duration),
+            observer,
             context,
         };
         if let Some(revision) = state.unfinished_compaction {
@@ -224,8 +227,7 @@ impl Applier {
             if is_expensive {
                 // Earlier entries are acknowledged first.
                 self.finish(std::mem::take(&mut batch))?;
-                self.context
-                    .observer
+                self.observer
                     .published
                     .is_at_expensive_entry
                     .store(true, Ordering::Relaxed);
@@ -237,15 +239,13 @@ impl Applier {
             });
             self.apply_entry(&entry, request, waiter, &mut batch)?;
             if is_expensive {
-                self.context
-                    .observer
+                self.observer
                     .published
                     .is_at_expensive_entry
                     .store(false, Ordering::Relaxed);
                 // Report progress now, because a batch of expensive entries may outlast the
                 // watchdog's timeout.
-                self.context
-                    .observer
+                self.observer
                     .published
                     .rounds
                     .fetch_add(1, Ordering::Relaxed);
@@ -262,7 +262,7 @@ impl Applier {
                 .get(LeaseId(revoke.id))
                 .map_or(0, |lease| lease.keys.len() as u64),
             Command::Txn(_) | Command::DeleteRange(_) => {
-                self.context.observer.published.load().work(command)
+                self.observer.published.load().work(command)
             }
             _ => 0,
         }
@@ -280,7 +280,7 @@ impl Applier {
             None => (None, None, None),
         };
         if let Some(stages) = &stages {
-            stages.applying(entry.index, &self.context.observer.wal_status.syncs);
+            stages.applying(entry.index, &self.observer.wal_status.syncs);
         }
         batch.log_bytes += entry.data.len();
         if request.is_some() {
@@ -374,12 +374,8 @@ impl Applier {
         let Some(effect) = &applied.effect else {
             return;
         };
-        let led_term = self.context.observer.raft_status.led_term();
-        let extension = self
-            .context
-            .observer
-            .raft_status
-            .lease_extension_milliseconds();
+        let led_term = self.observer.raft_status.led_term();
+        let extension = self.observer.raft_status.lease_extension_milliseconds();
         let follow = |leases: &mut _, now| effect.set_clock(leases, now, led_term, extension);
         self.context.lease_state.deadlines.with(follow);
         let tokens = &self.context.tokens;
@@ -415,12 +411,11 @@ impl Applier {
     /// because every response, event and checkpoint comes after a publication.
     fn publish(&mut self, changes: Vec<Arc<[Change]>>) -> Result<(), Fatal> {
         let published = self.machine.publish();
-        let (applied_index, term) = (published.applied_index, published.applied_term);
-        let status = &self.context.observer.published;
-        let (former, committed) = (
-            status.load(),
-            self.context.observer.raft_status.commit_index(),
-        );
+        let applied_index = published.applied_index;
+        let term = published.applied_term;
+        let status = &self.observer.published;
+        let former = status.load();
+        let committed = self.observer.raft_status.commit_index();
         let position = |it: &Published| {
             [
                 it.applied_index,
@@ -428,7 +423,8 @@ impl Applier {
                 it.mvcc.revision().unsigned_abs(),
             ]
         };
-        let (before, after) = (position(&former), position(&published));
+        let before = position(&former);
+        let after = position(&published);
         if applied_index > committed
             || after
                 .iter()
@@ -443,14 +439,14 @@ impl Applier {
         // `former` keeps the old view from being freed while the watchers' lock is held.
         let published = Arc::new(published);
         self.context.watches.advance(
-            (self.machine.revision(), self.context.observer.clock.now()),
+            (self.machine.revision(), self.observer.clock.now()),
             self.machine.auth(),
             changes,
             || status.state.store(published),
         );
         status.term.store(term, Ordering::Release);
         status.applied_index.store(applied_index, Ordering::Release);
-        if self.context.observer.raft_status.awaits_applied.take() || changes_members {
+        if self.observer.raft_status.awaits_applied.take() || changes_members {
             self.context.raft.wake();
         }
         for effect in self.unpublished_effects.drain(..) {
@@ -473,15 +469,11 @@ impl Applier {
     }
 
     pub(super) fn timer(&mut self) {
-        let before = self.context.observer.published.load().size_bytes;
+        let before = self.observer.published.load().size_bytes;
         self.machine.refresh_size();
         let published = self.machine.publish();
         if published.size_bytes != before {
-            self.context
-                .observer
-                .published
-                .state
-                .store(Arc::new(published));
+            self.observer.published.state.store(Arc::new(published));
         }
     }
 
@@ -489,7 +481,8 @@ impl Applier {
         let entries = (self.machine.applied_index()).saturating_sub(self.checkpoint.applied_index);
         let applied = entries > 0;
         let pending = self.machine.pending_changes();
-        let (scale, age) = (self.scale(), now - self.checkpoint.last);
+        let scale = self.scale();
+        let age = now - self.checkpoint.last;
         pending >= CHECKPOINT_CHANGES_MAX * scale
             || self.is_snapshot_due() && scale == 1
             || self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX * scale
@@ -498,7 +491,7 @@ impl Applier {
     }
 
     fn scale(&self) -> usize {
-        self.context.observer.checkpoint_status.scale()
+        self.observer.checkpoint_status.scale()
     }
 
     fn is_snapshot_due(&self) -> bool {
@@ -512,7 +505,7 @@ impl Applier {
     }
 
     pub(super) fn take_checkpoint(&mut self) -> CheckpointTask {
-        let published = self.context.observer.published.load();
+        let published = self.observer.published.load();
         let former_index = self.checkpoint.snapshot_index;
         let snapshot = self.is_snapshot_due().then_some(former_index);
         let checkpoint = self.machine.take_checkpoint();
@@ -523,7 +516,7 @@ impl Applier {
         let next = CheckpointDue::new(
             checkpoint.applied_index,
             snapshot_index,
-            self.context.observer.clock.now(),
+            self.observer.clock.now(),
         );
         let due = std::mem::replace(&mut self.checkpoint, next);
         CheckpointTask {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::node::clock::Clock;
 use crate::node::host::Host;
 use crate::node::messages::{AfterCheckpoint, ApplyInput, Sweep};
 use crate::node::observer::Observer;
@@ -23,7 +24,6 @@ use etcd_platform::metrics;
 const HASH_STEP: Duration = Duration::from_millis(5);
 
 pub(crate) struct CompactionContext {
-    pub(crate) observer: Arc<Observer>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) admission: Arc<Admission>,
     /// The stage's own queue.
@@ -38,6 +38,7 @@ pub(crate) struct Compactions {
     queued: Option<Job>,
     /// With the hash thread while it runs.
     hasher: CompactionHasher,
+    observer: Arc<Observer>,
     context: CompactionContext,
 }
 
@@ -68,11 +69,12 @@ enum Phase {
 }
 
 impl Compactions {
-    pub(crate) fn new(context: CompactionContext) -> Self {
+    pub(crate) fn new(observer: Arc<Observer>, context: CompactionContext) -> Self {
         Self {
             running: None,
             queued: None,
             hasher: CompactionHasher::default(),
+            observer,
             context,
         }
     }
@@ -96,7 +98,7 @@ impl Compactions {
             return;
         };
         machine.merge_compactions();
-        let began = self.context.observer.clock.now();
+        let began = self.observer.clock.now();
         let phase = Phase::Pruning {
             removed: Vec::new(),
             pause_max: Duration::ZERO,
@@ -136,13 +138,11 @@ impl Compactions {
         let Phase::Pruning { removed, pause_max } = phase else {
             return false;
         };
-        let step_began = self.context.observer.clock.now();
+        let step_began = self.observer.clock.now();
         let pruned = machine.prune_index(self.context.prune_keys);
         removed.push(pruned.removed);
-        let (metrics, took) = (
-            metrics::global(),
-            self.context.observer.clock.now() - step_began,
-        );
+        let metrics = metrics::global();
+        let took = self.observer.clock.now() - step_began;
         *pause_max = took.max(*pause_max);
         metrics.compaction_pause.observe(milliseconds(took));
         if pruned.finished.is_none() {
@@ -160,7 +160,7 @@ impl Compactions {
             is_merged: job.is_merged,
             began: *began,
         };
-        *phase = Phase::Hashing(hashing.start(&self.context));
+        *phase = Phase::Hashing(hashing.start(self.observer.clock, &self.context));
         true
     }
 
@@ -179,12 +179,7 @@ impl Compactions {
             return Vec::new();
         };
         if let Some(hash) = sweep.hash {
-            self.context
-                .observer
-                .published
-                .compaction_hashes
-                .lock()
-                .push(hash);
+            self.observer.published.compaction_hashes.lock().push(hash);
         }
         let mut then = vec![AfterCheckpoint::Sweep(Box::new(sweep))];
         then.append(&mut job.then);
@@ -210,14 +205,17 @@ struct Hashing {
 }
 
 impl Hashing {
-    fn start(self, context: &CompactionContext) -> oneshot::Receiver<(CompactionHasher, Sweep)> {
+    fn start(
+        self,
+        clock: Clock,
+        context: &CompactionContext,
+    ) -> oneshot::Receiver<(CompactionHasher, Sweep)> {
         let (responder, result) = oneshot::channel();
         // Shared, because a thread that cannot be started drops its job.
         let work = Arc::new(Mutex::new(Some((self, responder))));
         let taken = work.clone();
         let admission = context.admission.clone();
         let apply = context.apply.clone();
-        let clock = context.observer.clock;
         let job = move || {
             if let Some((hashing, responder)) = taken.lock().take() {
                 let rested = Cell::new(clock.now());
