@@ -231,6 +231,15 @@ async fn members_exchange_messages_over_streams_with_appends_in_order() {
 }
 
 #[tokio::test]
+async fn a_new_connection_is_announced() {
+    let (one, _two) = pair().await;
+    tokio::time::timeout(TIMEOUT, one.peers.new_connection())
+        .await
+        .unwrap();
+    assert!(one.peers.connected_since(MemberId(2)).is_some());
+}
+
+#[tokio::test]
 async fn an_unreachable_member_is_reconnected() {
     let (mut one, two) = pair().await;
     one.streams_to(&two).await;

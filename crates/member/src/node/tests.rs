@@ -12,7 +12,7 @@ use etcd_base::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutReque
 use etcd_base::pb::membershippb::DowngradeInfoSetRequest;
 use etcd_base::types::{LeaseId, Revision};
 use etcd_core::auth::Caller;
-use etcd_core::machine::{ApplyError, Command, KeySpaceError, Response};
+use etcd_core::machine::{ApplyError, Command, KeySpaceError, Request, Response};
 
 /// A stop that takes longer counts as a hang.
 const STOP_MAX: Duration = Duration::from_secs(20);
@@ -624,6 +624,29 @@ fn a_lease_that_ends_while_its_batch_waits_for_a_revocation_is_not_confirmed() {
             .deadlines
             .with(|leases, _| batch.map(|id| leases.revoked(id)));
         assert_eq!(renewal.await.unwrap(), [0, 0]);
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+/// Without the level, a replay would sort the role by other rules than its proposer did.
+#[test]
+fn the_entry_of_a_grant_states_its_apply_level() {
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let mut running = start(settings(directory.path())).unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let node = running.handle.clone();
+        let grant = Command::AuthRoleGrantPermission(Default::default());
+        node.propose(Caller::Member, grant).await.unwrap_err();
+        let view = node.view();
+        let applied = (view.applied_index, view.applied_term);
+        let entries = node.follow_log(1).read(applied, 1 << 20).unwrap().unwrap();
+        let mut requests = entries.iter().filter_map(Request::of_entry);
+        let grant = requests.find(|it| matches!(it.command, Command::AuthRoleGrantPermission(_)));
+        assert_eq!(grant.unwrap().header.apply_level, 2);
         tokio::task::spawn_blocking(move || running.stop())
             .await
             .unwrap();
