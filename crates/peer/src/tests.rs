@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use http::Request;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -21,121 +20,19 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::stream_kind::StreamKind;
+use super::test_support::{Heard, PUBLISHED, Recorder, settings};
 use super::writer::Writer;
 use super::*;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
 use etcd_core::raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
-use etcd_core::reaction::directory_ids::DirectoryIds;
-use etcd_core::reaction::handshake::History;
-use etcd_platform::net::{HttpOptions, response};
+use etcd_platform::net::response;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
-/// The only member that has published itself.
-const PUBLISHED: u64 = 9;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-#[derive(Debug, PartialEq)]
-enum Heard {
-    Message(Message),
-    Unreachable(MemberId),
-    SnapshotSent(MemberId, bool),
-    Removed,
-    OtherData(MemberId),
-    /// A snapshot, with the size of its database.
-    Snapshot(Message, usize),
-}
-
-struct Ear {
-    heard: mpsc::UnboundedSender<Heard>,
-    has_leader: bool,
-    is_new: bool,
-}
-
-impl Ear {
-    fn hear(&self, heard: Heard) {
-        let _ = self.heard.send(heard);
-    }
-}
-
-impl Receiver for Ear {
-    fn message(&self, message: Message) {
-        self.hear(Heard::Message(message));
-    }
-
-    fn unreachable(&self, member: MemberId) {
-        self.hear(Heard::Unreachable(member));
-    }
-
-    /// Covered with real processes, in `tests/it/failover.rs`.
-    fn dead(&self, _: MemberId) {}
-
-    fn snapshot_sent(&self, member: MemberId, is_delivered: bool) {
-        self.hear(Heard::SnapshotSent(member, is_delivered));
-    }
-
-    fn removed(&self) {
-        self.hear(Heard::Removed);
-    }
-
-    fn objection(&self, member: MemberId, is_standing: bool) {
-        if is_standing {
-            self.hear(Heard::OtherData(member));
-        }
-    }
-
-    fn has_leader(&self) -> bool {
-        self.has_leader
-    }
-
-    fn is_published(&self, member: MemberId) -> bool {
-        member.0 == PUBLISHED
-    }
-
-    fn has_participated(&self, member: MemberId) -> Option<bool> {
-        Some(self.is_published(member))
-    }
-
-    fn is_new(&self) -> bool {
-        self.is_new
-    }
-
-    /// Raft rejects the snapshot at index 13.
-    fn directory_ids(&self) -> DirectoryIds {
-        DirectoryIds::default()
-    }
-
-    fn compare(&self, _: MemberId, _: &DirectoryIds) -> History {
-        History::Same
-    }
-
-    fn admit(&self, _: MemberId, _: DirectoryIds) -> BoxFuture<'_, History> {
-        Box::pin(async { History::Same })
-    }
-
-    fn disconnected(&self, _: MemberId) {}
-
-    fn snapshot(
-        &self,
-        message: Message,
-        database: SnapshotBody,
-    ) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
-        async move {
-            let pieces: Result<Vec<Bytes>, _> = database.try_collect().await;
-            let pieces = pieces.map_err(|e| SnapshotRejected::NotSaved(e.to_string()))?;
-            if message.get_snapshot().get_metadata().index == 13 {
-                return Err(SnapshotRejected::Rejected("unlucky".to_owned()));
-            }
-            let bytes = pieces.iter().map(Bytes::len).sum();
-            self.hear(Heard::Snapshot(message, bytes));
-            Ok(())
-        }
-        .boxed()
-    }
-}
-
 /// A member that accepts connections while `server` runs.
-struct Node {
+struct TestPeer {
     id: u64,
     port: u16,
     peers: Peers,
@@ -143,7 +40,7 @@ struct Node {
     server: JoinHandle<()>,
 }
 
-impl Node {
+impl TestPeer {
     async fn start(id: u64) -> Self {
         Self::on(0, id, TIMEOUT).await
     }
@@ -172,20 +69,16 @@ impl Node {
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (sender, heard) = mpsc::unbounded_channel();
-        let ear = Ear {
+        let recorder = Recorder {
             heard: sender,
             has_leader,
             is_new,
         };
-        let settings = Settings {
-            cluster_id: CLUSTER,
-            member_id: MemberId(id),
-            restore_id,
-            server_version: "3.7.1",
-            peer_urls: vec![url(port)],
-            http: http_options(pause_max),
-        };
-        let peers = Peers::new(settings, Arc::new(ear));
+        let mut settings = settings(CLUSTER, MemberId(id));
+        settings.restore_id = restore_id;
+        settings.peer_urls = vec![url(port)];
+        settings.http.pause_max = pause_max;
+        let peers = Peers::new(settings, Arc::new(recorder));
         let server = tokio::spawn(serve(listener, peers.clone()));
         Self {
             id,
@@ -216,7 +109,7 @@ impl Node {
     }
 
     /// Waits until both streams to another member are open.
-    async fn streams_to(&self, other: &Node) {
+    async fn streams_to(&self, other: &TestPeer) {
         let remote = self.peers.member(MemberId(other.id)).unwrap();
         let kinds = [StreamKind::Append, StreamKind::Message];
         until(|| {
@@ -225,16 +118,6 @@ impl Node {
                 .all(|kind| remote.outlet(*kind).open().is_some())
         })
         .await;
-    }
-}
-
-fn http_options(pause_max: Duration) -> HttpOptions {
-    HttpOptions {
-        tls: None,
-        dial_timeout: TIMEOUT,
-        pause_max,
-        idle_connections_max: 0,
-        ..HttpOptions::default()
     }
 }
 
@@ -281,8 +164,8 @@ fn membership(members: &[Member], removed: &[u64]) -> Membership {
 }
 
 /// Two members that know each other.
-async fn pair() -> (Node, Node) {
-    let (one, two) = (Node::start(1).await, Node::start(2).await);
+async fn pair() -> (TestPeer, TestPeer) {
+    let (one, two) = (TestPeer::start(1).await, TestPeer::start(2).await);
     let both = membership(&[one.member(), two.member()], &[]);
     one.peers.set_members(&both);
     two.peers.set_members(&both);
@@ -348,6 +231,15 @@ async fn members_exchange_messages_over_streams_with_appends_in_order() {
 }
 
 #[tokio::test]
+async fn a_new_connection_is_announced() {
+    let (one, _two) = pair().await;
+    tokio::time::timeout(TIMEOUT, one.peers.new_connection())
+        .await
+        .unwrap();
+    assert!(one.peers.connected_since(MemberId(2)).is_some());
+}
+
+#[tokio::test]
 async fn an_unreachable_member_is_reconnected() {
     let (mut one, two) = pair().await;
     one.streams_to(&two).await;
@@ -361,7 +253,7 @@ async fn an_unreachable_member_is_reconnected() {
     let lost = tokio::time::timeout(TIMEOUT, one.heard.recv()).await;
     assert_eq!(lost.unwrap(), Some(Heard::Unreachable(id)));
 
-    let mut two = Node::on(port, 2, TIMEOUT).await;
+    let mut two = TestPeer::on(port, 2, TIMEOUT).await;
     let both = membership(&[one.member(), two.member()], &[]);
     two.peers.set_members(&both);
     one.streams_to(&two).await;
@@ -446,7 +338,7 @@ async fn a_snapshot_is_delivered_when_raft_has_it() {
 
 #[tokio::test(start_paused = true)]
 async fn the_read_timeout_of_a_body_counts_only_the_wait_for_the_sender() {
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     let frames = stream::iter(0..3).then(|_| async {
         tokio::time::sleep(TIMEOUT / 2).await;
         Ok::<_, Infallible>(http_body::Frame::data(Bytes::from_static(b"x")))
@@ -474,7 +366,7 @@ async fn a_removed_member_is_notified() {
 async fn a_foreign_server_at_a_peer_url_is_only_unreachable() {
     for head in ["410 Gone", "410 Gone\r\nX-Etcd-Cluster-ID: c2", "200 OK"] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut one = Node::start(1).await;
+        let mut one = TestPeer::start(1).await;
         let dead = Member {
             id: 2,
             peer_urls: vec![url(listener.local_addr().unwrap().port())],
@@ -495,7 +387,7 @@ async fn a_foreign_server_at_a_peer_url_is_only_unreachable() {
 
 #[tokio::test]
 async fn an_unknown_sender_gets_responses() {
-    let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
+    let (mut one, mut two) = (TestPeer::start(1).await, TestPeer::start(2).await);
     two.peers.set_members(&membership(&[one.member()], &[]));
     let question = message(MessageType::MsgHeartbeat, 2, 1);
     two.peers.send(vec![question.clone()]);
@@ -509,7 +401,7 @@ async fn an_unknown_sender_gets_responses() {
 async fn malformed_input_closes_the_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     let liar = Member {
         id: 0xbad,
         peer_urls: vec![url(port)],
@@ -543,7 +435,7 @@ async fn malformed_input_closes_the_connection() {
 
 #[tokio::test]
 async fn requests_are_checked_as_in_etcd() {
-    let one = Node::start(0x1a).await;
+    let one = TestPeer::start(0x1a).await;
     let member = |id| Member {
         id,
         peer_urls: vec![format!("http://127.0.0.1:{id}")],
@@ -626,7 +518,7 @@ async fn requests_are_checked_as_in_etcd() {
 #[tokio::test(start_paused = true)]
 async fn an_idle_stream_sends_heartbeats() {
     let pause_max = Duration::from_millis(300);
-    let one = Node::on(0, 1, pause_max).await;
+    let one = TestPeer::on(0, 1, pause_max).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
     let start = tokio::time::Instant::now();
@@ -648,8 +540,8 @@ async fn an_idle_stream_sends_heartbeats() {
 #[tokio::test]
 async fn members_with_different_data_reject_each_other() {
     for (own, other) in [(Some(7), Some(8)), (None, Some(8)), (Some(7), None)] {
-        let mut one = Node::restored(1, own, false).await;
-        let mut two = Node::restored(2, other, true).await;
+        let mut one = TestPeer::restored(1, own, false).await;
+        let mut two = TestPeer::restored(2, other, true).await;
         let both = membership(&[one.member(), two.member()], &[]);
         one.peers.set_members(&both);
         two.peers.set_members(&both);
@@ -669,8 +561,8 @@ async fn members_with_different_data_reject_each_other() {
 /// For example, a member whose log was begun by etcd, or by an older release.
 #[tokio::test]
 async fn a_member_without_a_restore_id_is_accepted_where_it_is_published() {
-    let one = Node::restored(PUBLISHED, None, false).await;
-    let two = Node::restored(2, Some(8), true).await;
+    let one = TestPeer::restored(PUBLISHED, None, false).await;
+    let two = TestPeer::restored(2, Some(8), true).await;
     let both = membership(&[one.member(), two.member()], &[]);
     one.peers.set_members(&both);
     two.peers.set_members(&both);
@@ -682,7 +574,7 @@ async fn a_member_without_a_restore_id_is_accepted_where_it_is_published() {
 /// reject it at its start.
 #[tokio::test]
 async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
-    async fn loses_its_message(node: &mut Node) {
+    async fn loses_its_message(node: &mut TestPeer) {
         loop {
             let heard = tokio::time::timeout(TIMEOUT, node.heard.recv()).await;
             match heard.expect("nothing is heard").unwrap() {
@@ -693,8 +585,8 @@ async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
         }
     }
     for has_leader in [false, true] {
-        let mut one = Node::new(PUBLISHED).await;
-        let mut two = Node::restored(2, Some(0), has_leader).await;
+        let mut one = TestPeer::new(PUBLISHED).await;
+        let mut two = TestPeer::restored(2, Some(0), has_leader).await;
         let both = membership(&[one.member(), two.member()], &[]);
         one.peers.set_members(&both);
         two.peers.set_members(&both);
@@ -713,8 +605,11 @@ async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
 
 #[tokio::test]
 async fn new_members_are_accepted_by_new_and_by_running_ones() {
-    for two in [Node::new(2).await, Node::restored(2, Some(0), true).await] {
-        let one = Node::new(1).await;
+    for two in [
+        TestPeer::new(2).await,
+        TestPeer::restored(2, Some(0), true).await,
+    ] {
+        let one = TestPeer::new(1).await;
         let both = membership(&[one.member(), two.member()], &[]);
         one.peers.set_members(&both);
         two.peers.set_members(&both);
@@ -725,7 +620,7 @@ async fn new_members_are_accepted_by_new_and_by_running_ones() {
 
 #[tokio::test]
 async fn no_metrics_are_left_of_a_removed_member() {
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     let other = Member {
         id: 0x7e57,
         peer_urls: vec!["http://127.0.0.1:1".to_owned()],
@@ -746,7 +641,7 @@ async fn no_metrics_are_left_of_a_removed_member() {
     assert_eq!(count(), 0);
 
     // A member that lags may learn of its addition and its removal at once.
-    let lagging = Node::start(1).await;
+    let lagging = TestPeer::start(1).await;
     lagging
         .peers
         .add_remote(MemberId(0x7e57), "http://127.0.0.1:1");
@@ -757,7 +652,7 @@ async fn no_metrics_are_left_of_a_removed_member() {
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_suit_a_member_with_a_shorter_timeout() {
-    let one = Node::on(0, 1, Duration::from_secs(60)).await;
+    let one = TestPeer::on(0, 1, Duration::from_secs(60)).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
     let mut body = Writer::begin(remote, StreamKind::Message);
@@ -769,7 +664,7 @@ async fn heartbeats_suit_a_member_with_a_shorter_timeout() {
 
 #[tokio::test]
 async fn a_rejection_by_another_cluster_is_logged() {
-    let one = Node::start(1).await;
+    let one = TestPeer::start(1).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
     let before = Instant::now();

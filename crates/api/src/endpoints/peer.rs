@@ -4,6 +4,7 @@
 //! Once clients need credentials, a caller without a peer certificate gets no more here than from
 //! etcd (ADR 50).
 
+use std::fmt::Display;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -25,12 +26,13 @@ use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::{BoxError, LeaseId, MemberId};
 use etcd_core::machine::{APPLY_LEVEL, ApplyError};
 use etcd_core::membership::{ChangeRejected, MembershipError};
+use etcd_core::mvcc::MvccError;
 use etcd_http::listener::Bound;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
-    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH,
-    NodeError, PROOF_PATH, ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
+    BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
+    ProofKey, REPORT_PATH, UnknownSender, WITNESS_PATH,
 };
 use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
@@ -99,10 +101,10 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     ("/raft/snapshot/native", (Route::Raft, Callers::Anyone)),
     (Renewals::PATH, (Route::KeepManyAlive, Callers::Anyone)),
     (LIVE_LEASES_PATH, (Route::KeepLiveAlive, Callers::Anyone)),
-    (APPLY_LEVEL_PATH, (Route::ApplyLevel, Callers::Anyone)),
-    // Additional routes.
+    // Additional routes. Release 0.7.0 takes a member without the first for one of apply level 0.
+    ("/members/apply-level", (Route::ApplyLevel, Callers::Anyone)),
     (PROOF_PATH, (Route::Proof, Callers::Anyone)),
-    // A few flags, for members that can prove nothing: those of earlier releases, and one that
+    // A few flags, for callers that can prove nothing: `etcd cluster repair`, and a member that
     // waits for disk space with its ports closed.
     ("/members/repair/health", (Route::Repair, Callers::Anyone)),
     ("/members/repair/record/*", (Route::Repair, Callers::Members)),
@@ -178,22 +180,24 @@ where
         let is_suspect = matches!(callers, Callers::Members)
             && may_be_from_page(&request, |host| is_own_host(member, host));
         let authorized = if is_suspect {
-            Box::pin(member.verify_sender(headers)).await
+            Box::pin(member.verify_sender(headers))
+                .await
+                .map_err(Unauthorized::NoMember)
         } else {
             authorize(endpoints, callers, headers).await
         };
         if let Err(reason) = authorized {
             return forbidden(member, remote, route, &reason);
         }
-        // The first request of a member that has connected. Its proof must be known before it
-        // fetches a value.
+        // The first request of a member of release 0.7.0 that has connected. Its proof must be
+        // known before it fetches a value.
         if route == Route::ApplyLevel {
             let confirming = authorize(endpoints, Callers::Members, headers);
             let _ = tokio::time::timeout(EARLY_PROOF_TIMEOUT, confirming).await;
         }
     }
     let request = request.map(|body| endpoints.peers.without_pauses(body));
-    let response = respond(endpoints, remote, route, request).await;
+    let response = respond(endpoints, route, request).await;
     response.unwrap_or_else(|rejection| rejection)
 }
 
@@ -214,15 +218,27 @@ fn clients_need_credentials<M: ServedMember>(endpoints: &PeerEndpoints<M>) -> bo
     endpoints.clients_need_certificates || endpoints.member.may_require_login()
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Unauthorized {
+    #[error(transparent)]
+    NoMember(UnknownSender),
+    #[error(
+        "there is no token of the root role (run etcdctl member promote at the leader), and {0}"
+    )]
+    NeitherRootNorMember(UnknownSender),
+}
+
 async fn authorize<M: ServedMember>(
     endpoints: &PeerEndpoints<M>,
     callers: Callers,
     headers: &HeaderMap,
-) -> Result<(), String> {
+) -> Result<(), Unauthorized> {
     let member = &endpoints.member;
     match callers {
         Callers::Members if clients_need_credentials(endpoints) => {
-            Box::pin(member.verify_sender(headers)).await
+            Box::pin(member.verify_sender(headers))
+                .await
+                .map_err(Unauthorized::NoMember)
         }
         Callers::MembersAndRoot if member.may_require_login() => {
             if let Some(token) = headers.get(AUTHORIZATION)
@@ -231,9 +247,7 @@ async fn authorize<M: ServedMember>(
                 return Ok(());
             }
             let verified = Box::pin(member.verify_sender(headers)).await;
-            verified.map_err(|reason| {
-                format!("there is no token of the root role (run etcdctl member promote at the leader), and {reason}")
-            })
+            verified.map_err(Unauthorized::NeitherRootNorMember)
         }
         Callers::Anyone | Callers::Members | Callers::MembersAndRoot => Ok(()),
     }
@@ -243,11 +257,11 @@ fn forbidden(
     member: &impl ServedMember,
     remote: &RemoteEnd,
     route: Route,
-    reason: &str,
+    reason: &Unauthorized,
 ) -> HttpResponse {
     static LINES: LazyLock<RateLimit<u8>> = LazyLock::new(RateLimit::default);
     let text = format!("{reason}; or use mutual TLS between the members");
-    // Earlier releases poll for reports all the time, and work without them.
+    // Members poll for reports, also while they join or leave, and work without them.
     if route != Route::Report && LINES.allow(route as u8, Instant::now()).is_some() {
         tracing::warn!(
             "remote-addr" = etcd_platform::net::address_text(remote.address()),
@@ -266,7 +280,6 @@ fn forbidden(
 /// The error is the response that rejects the request.
 async fn respond<M: ServedMember>(
     endpoints: &PeerEndpoints<M>,
-    remote: &RemoteEnd,
     route: Route,
     request: Request<SnapshotBody>,
 ) -> Result<HttpResponse, HttpResponse> {
@@ -285,14 +298,9 @@ async fn respond<M: ServedMember>(
         Route::HashKv => hash_kv(member, request).await?,
         Route::Drain => drain(member, &request.map(drop)).await?,
         Route::Repair => {
-            // The proof is not confirmed: `etcd cluster repair` asks in the name of a member, with
-            // a key of its own.
-            let can_repair = remote.common_name.is_some()
-                || has_proof(request.headers())
-                || !clients_need_credentials(endpoints);
             let (head, body) = request.into_parts();
             let body = read(Request::new(body)).await?;
-            Box::pin(member.serve_repair(Request::from_parts(head, body), can_repair)).await
+            Box::pin(member.serve_repair(Request::from_parts(head, body))).await
         }
         Route::Witness => {
             check_method(&request, "POST")?;
@@ -369,7 +377,7 @@ async fn hash_kv(
 ) -> Result<HttpResponse, HttpResponse> {
     check_method(&request, "GET")?;
     check_cluster(member, &request)?;
-    // Upstream etcd and 0.4.0 would stop all writes for a mismatch.
+    // Upstream etcd would stop all writes for a mismatch.
     if member.is_read_replica() && request.uri().query() != Some(LEARNER_HASH_QUERY) {
         return Err(error(
             StatusCode::BAD_REQUEST,
@@ -379,6 +387,16 @@ async fn hash_kv(
     let body = read(request).await?;
     let asked: HashRequest = serde_json::from_slice(&body).map_err(malformed)?;
     let hash = member.hash_kv(asked.revision).await.map_err(|reason| {
+        let reason = match reason {
+            // Upstream etcd looks for these texts.
+            NodeError::Read(MvccError::Compacted) => {
+                "mvcc: required revision has been compacted".to_owned()
+            }
+            NodeError::Read(MvccError::FutureRevision) => {
+                "mvcc: required revision is a future revision".to_owned()
+            }
+            other => other.to_string(),
+        };
         tracing::warn!(
             "requested-revision" = asked.revision,
             error = reason,
@@ -433,7 +451,7 @@ fn malformed<E>(_: E) -> HttpResponse {
     error(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
-fn failed(reason: String) -> HttpResponse {
+fn failed(reason: impl Display) -> HttpResponse {
     error(StatusCode::BAD_REQUEST, reason)
 }
 
@@ -459,7 +477,7 @@ async fn decode_leases(request: Request<SnapshotBody>) -> Result<Vec<LeaseId>, H
     Ok(asked.leases.into_iter().map(LeaseId).collect())
 }
 
-fn renewed(ttls: Result<Vec<i64>, String>) -> Result<HttpResponse, HttpResponse> {
+fn renewed(ttls: Result<Vec<i64>, impl Display>) -> Result<HttpResponse, HttpResponse> {
     let ttls = ttls.map_err(failed)?;
     let leases = Vec::new();
     Ok(ok(PROTOBUF, Renewals { leases, ttls }.encode_to_vec()))

@@ -17,7 +17,7 @@ mod drain;
 mod recorded;
 
 use super::client::{Endpoints, Traffic, serve_clients, serve_metrics};
-use super::member::ServedMember;
+use super::member::{LeaseError, ServedMember};
 use super::peer::{PeerEndpoints, serve_peers};
 use super::*;
 use crate::rpc::TokenKind;
@@ -26,11 +26,10 @@ use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::{ChangeRejected, MembershipError};
-use etcd_core::mvcc::KvHash;
+use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::*;
-use etcd_member::node::LeaseLeft;
-use etcd_member::node::NodeError;
+use etcd_member::node::{CommandError, LeaseLeft, NodeError, UnknownSender, WitnessCommand};
 use etcd_platform::net::Address;
 use etcd_platform::net::response::{HttpResponse, JSON, ok, text};
 use etcd_platform::tls;
@@ -71,9 +70,9 @@ impl ServedMember for Fake {
         self.condition == Condition::Learner
     }
 
-    async fn linearizable_read(&self) -> Result<(), String> {
+    async fn linearizable_read(&self) -> Result<(), NodeError> {
         match self.condition {
-            Condition::NoQuorum => Err("etcdserver: request timed out".into()),
+            Condition::NoQuorum => Err(NodeError::Timeout),
             _ => Ok(()),
         }
     }
@@ -112,8 +111,8 @@ impl ServedMember for Fake {
         false
     }
 
-    async fn verify_sender(&self, _: &HeaderMap) -> Result<(), String> {
-        Err("no proof".to_owned())
+    async fn verify_sender(&self, _: &HeaderMap) -> Result<(), UnknownSender> {
+        Err(UnknownSender::NoProof)
     }
 
     async fn is_root(&self, _: &TokenKind, _: &HeaderValue) -> bool {
@@ -150,15 +149,27 @@ impl ServedMember for Fake {
         }
     }
 
-    async fn serve_repair(&self, _: Request<Bytes>, can_repair: bool) -> HttpResponse {
-        ok(JSON, can_repair.to_string())
+    fn backups_report(&self) -> MemberReport {
+        MemberReport::default()
+    }
+
+    fn is_read_replica(&self) -> bool {
+        false
+    }
+
+    async fn serve_repair(&self, _: Request<Bytes>) -> HttpResponse {
+        ok(JSON, "{}")
+    }
+
+    async fn command_witness(&self, _: WitnessCommand) -> Result<String, CommandError> {
+        Ok(String::new())
     }
 
     fn raft_status(&self) -> Value {
         json!({ "id": "1" })
     }
 
-    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
+    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), NodeError> {
         match revision {
             0 => Ok((
                 KvHash {
@@ -169,21 +180,25 @@ impl ServedMember for Fake {
                 },
                 6,
             )),
-            ..3 => Err("mvcc: required revision has been compacted".into()),
-            _ => Err("mvcc: required revision is a future revision".into()),
+            ..3 => Err(MvccError::Compacted.into()),
+            _ => Err(MvccError::FutureRevision.into()),
         }
     }
 
-    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
+    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, LeaseError> {
         let ttl = |lease: &LeaseId| 60 * i64::from(lease.0 == 5);
         Ok(leases.iter().map(ttl).collect())
     }
 
-    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
-        self.keep_alive(leases).await
+    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
+        Ok(self.keep_alive(leases).await.unwrap())
     }
 
-    async fn lease_left(&self, lease: LeaseId, keys: bool) -> Result<Option<LeaseLeft>, String> {
+    async fn lease_left(
+        &self,
+        lease: LeaseId,
+        keys: bool,
+    ) -> Result<Option<LeaseLeft>, LeaseError> {
         let found = || LeaseLeft {
             seconds: 59,
             granted_seconds: 60,
@@ -791,26 +806,18 @@ async fn a_browser_gets_no_raft_messages_whatever_it_claims_to_be() {
     assert_eq!(response.status(), 403);
 }
 
-/// An earlier release would stop for a rebuild, and then be refused the database.
+/// Release 0.7.0 would otherwise reject some grants, and mark others for the rules below level 2.
 #[tokio::test]
-async fn no_repair_is_offered_to_a_caller_that_lacks_a_required_proof() {
-    for (clients_need_certificates, is_signed, expected) in [
-        (false, false, "true"),
-        (true, false, "false"),
-        (true, true, "true"),
-    ] {
-        let endpoints = PeerEndpoints {
-            clients_need_certificates,
-            ..peer_endpoints(Fake::default())
-        };
-        let request = Request::get("/members/repair/health");
-        let mut request = request.body(Empty::<Bytes>::new()).unwrap();
-        if is_signed {
-            let key = etcd_member::node::ProofKey::own();
-            key.sign(request.headers_mut(), MemberId(1), "http://a:1");
-        }
-        let response = ask_peer(&endpoints, request).await;
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        assert_eq!(body, expected);
-    }
+async fn the_apply_level_is_reported_to_any_member() {
+    let endpoints = PeerEndpoints {
+        clients_need_certificates: true,
+        ..peer_endpoints(Fake::default())
+    };
+    let request = Request::get("/members/apply-level").body(Empty::<Bytes>::new());
+    let response = ask_peer(&endpoints, request.unwrap()).await;
+    assert_eq!(response.status(), 200);
+    assert_eq!(
+        response.into_body().collect().await.unwrap().to_bytes(),
+        "2"
+    );
 }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use rand::distr::{Alphabetic, SampleString};
 use tonic::Status;
 
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use super::tokens::TokenKind;
 use etcd_base::pb::etcdserverpb::*;
@@ -38,7 +38,7 @@ macro_rules! changes {
     )+};
 }
 
-impl Server {
+impl Services {
     changes! {
         auth_enable: AuthEnable(AuthEnableRequest) -> AuthEnableResponse;
         auth_disable: AuthDisable(AuthDisableRequest) -> AuthDisableResponse;
@@ -205,7 +205,7 @@ impl Server {
             if self.node.view().auth.revision() == auth.revision() {
                 if let TokenKind::Jwt(jwt) = &self.limits.token_kind {
                     let token = jwt.sign(&name, auth.revision());
-                    response.token = token.map_err(Status::unknown)?;
+                    response.token = token.map_err(|error| Status::unknown(error.to_string()))?;
                 }
                 return Ok(response);
             }

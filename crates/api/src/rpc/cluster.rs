@@ -3,7 +3,7 @@
 use tonic::Status;
 
 use super::caller::Credentials;
-use super::server::Server;
+use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::{
     Member as WireMember, MemberAddRequest, MemberAddResponse, MemberListRequest,
@@ -15,7 +15,7 @@ use etcd_core::membership::{ConfigurationChange, Member, member_id};
 use etcd_http::grpc::Context;
 use etcd_platform::net::Url;
 
-impl Server {
+impl Services {
     pub(super) async fn member_list(
         &self,
         context: &Context,
@@ -109,6 +109,7 @@ impl Server {
         let credentials = Credentials::of(context);
         let promoted = self
             .node
+            .members
             .promote_learner(MemberId(request.id), credentials.token());
         promoted.await?;
         Ok(MemberPromoteResponse {
@@ -123,7 +124,7 @@ impl Server {
         change: ConfigurationChange,
     ) -> Result<(), Status> {
         self.caller(context).await?;
-        Ok(self.node.change_members(change).await?)
+        Ok(self.node.members.change(change).await?)
     }
 
     fn members(&self) -> Vec<WireMember> {

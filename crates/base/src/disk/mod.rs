@@ -1,8 +1,8 @@
 //! The file system as the storage modules see it: a few operations with explicit durability.
 //!
-//! There are two implementations: [`RealDisk`], and [`SimulatedDisk`], which can lose power between
-//! any two calls and whose calls can be made to fail. The write-ahead log and the database run on
-//! either, so the behaviour after a power failure is tested on production code.
+//! There are two implementations: [`RealDisk`], and `SimulatedDisk` in tests, which can lose power
+//! between any two calls and whose calls can be made to fail. The write-ahead log and the database
+//! run on either, so the behaviour after a power failure is tested on production code.
 //!
 //! Durability is what POSIX guarantees:
 //! - written data and a changed size are durable after [`DiskFile::sync_data`];
@@ -19,6 +19,7 @@ mod real;
 mod replace;
 mod reserve;
 mod scratch;
+#[cfg(any(test, feature = "test-support"))]
 mod simulated;
 mod space;
 mod unreadable;
@@ -35,6 +36,7 @@ pub use real::{RealDisk, open_file, operations};
 pub use replace::{StagedFile, replace_file, sync_parent};
 pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;
+#[cfg(any(test, feature = "test-support"))]
 pub use simulated::{Fault, SimulatedDisk};
 pub use space::{DiskCapacity, capacity, unreserved_capacity};
 pub use unreadable::{Unreadable, read_around};
@@ -82,13 +84,9 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Creates a symbolic link, atomically replacing a file of that name.
-    fn symlink(&self, _target: &Path, _link: &Path) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
+    fn symlink(&self, target: &Path, link: &Path) -> io::Result<()>;
     /// Space left on the file system of a path; `None` if unknown.
-    fn free_bytes(&self, _: &Path) -> Option<u64> {
-        None
-    }
+    fn free_bytes(&self, path: &Path) -> Option<u64>;
 }
 
 /// The directory that holds a path, also if that is a bare name.
@@ -182,17 +180,10 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Starts writeback, and waits for that of the previous call. Makes nothing durable, but leaves
     /// less for a later [`DiskFile::sync_data`].
     fn begin_sync(&self) -> io::Result<()>;
-    /// Writes nothing and returns `false`, which tells callers of earlier releases to use
-    /// [`DiskFile::write_at`] and [`DiskFile::sync_data`] instead of direct I/O.
-    fn write_durably(&self, _blocks: &[u8], _offset: u64) -> io::Result<bool> {
-        Ok(false)
-    }
     /// Makes data and size durable.
     fn sync_data(&self) -> io::Result<()>;
     /// Takes the exclusive lock on the whole file; `false` if another open file holds it.
     fn try_lock(&self) -> io::Result<bool>;
     /// Whether another open file holds that lock. Takes none.
-    fn is_locked(&self) -> io::Result<bool> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
+    fn is_locked(&self) -> io::Result<bool>;
 }

@@ -17,10 +17,11 @@
 
 mod admit;
 mod apply;
+mod apply_level;
 #[cfg(test)]
 mod entry_tests;
 mod flat_txn;
-mod portability;
+mod proposable;
 mod redaction;
 mod request;
 mod rights;
@@ -44,12 +45,12 @@ use etcd_base::pb::etcdserverpb::{
     LeaseCheckpointResponse, LeaseGrantResponse, LeaseRevokeResponse, Member, PutResponse,
     RangeResponse, ResponseHeader, TxnResponse,
 };
-use etcd_base::pb::raftpb::{ConfChange, ConfState};
+use etcd_base::pb::raftpb::ConfChange;
 use etcd_base::types::{LeaseId, Revision};
 use etcd_storage::store::{Bucket, BucketWrite, Change, Checkpoint};
 
 pub use admit::cost_bytes;
-pub use portability::{APPLY_LEVEL, apply_level, permissions_level};
+pub use apply_level::APPLY_LEVEL;
 pub use redaction::{entry_digest, redact};
 pub use request::{Command, Request, V2Change};
 
@@ -419,10 +420,6 @@ impl Machine {
         }
         taken
     }
-
-    /// Does nothing, and remains for callers of earlier releases. Checkpoints derive the
-    /// configuration from the membership.
-    pub fn set_conf_state(&mut self, _: ConfState) {}
 
     /// Removes the compacted history of up to `entries_max` keys. Returns the compact revision if
     /// this completes it, and the number of removed revisions.

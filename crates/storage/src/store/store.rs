@@ -170,8 +170,7 @@ impl Store {
     ) -> Result<(Self, Loaded), StoreError> {
         let loaded = load(&database)?;
         paths.ids = id_rows(loaded.owner, loaded.cluster_id, loaded.restore_id);
-        let content_bytes = database.content_bytes()?;
-        let built = (Arc::new(database), content_bytes);
+        let built = (Arc::new(database), loaded.content_bytes);
         Ok((
             Self::new(paths, cache_bytes, built, loaded.applied_index),
             loaded,
@@ -217,7 +216,12 @@ impl Store {
     pub fn retain(&self) -> Result<Arc<Retained>, StoreError> {
         let database = self.shared.current.load_full();
         let txn = self.shared.attempt(|| database.begin_read())?;
-        let retained = Arc::new(Retained { txn, database });
+        let epoch = database.corruption().epoch();
+        let retained = Arc::new(Retained {
+            txn,
+            epoch,
+            database,
+        });
         let mut all = self.shared.retained.lock();
         all.retain(|known| known.strong_count() > 0);
         all.push(Arc::downgrade(&retained));
@@ -457,11 +461,6 @@ impl Store {
     /// The corrupt records found so far, including those in replaced databases.
     pub fn corruption(&self) -> Arc<Corruption> {
         self.paths.corruption().clone()
-    }
-
-    /// The name of [`Self::corruption`] in earlier releases.
-    pub fn damage(&self) -> Arc<Corruption> {
-        self.corruption()
     }
 
     /// Path of the database file.

@@ -107,7 +107,7 @@ pub(crate) fn suffix() -> String {
 }
 
 /// The repair state of a process.
-pub(crate) struct Repairs {
+pub(crate) struct RepairTracker {
     disk: Arc<dyn Disk>,
     member_dir: PathBuf,
     state: Mutex<RepairState>,
@@ -121,7 +121,7 @@ pub(crate) struct Repairs {
     pub(crate) raising_alarm: tokio::sync::RwLock<()>,
     /// Number of callers that wait for a scrub.
     pub(crate) waiting: AtomicU64,
-    /// See [`Repairs::is_current`].
+    /// See [`RepairTracker::is_current`].
     is_current: AtomicBool,
     pub(crate) is_log_suspect: AtomicBool,
     /// Whether a member has not responded to the last fetch of a value that found no copy.
@@ -133,7 +133,7 @@ pub(crate) struct Repairs {
     pub(crate) count: AtomicU64,
 }
 
-impl Repairs {
+impl RepairTracker {
     pub(crate) fn open(disk: Arc<dyn Disk>, member_dir: &Path) -> Self {
         let state = RepairState::load(&*disk, member_dir);
         publish(&state);
@@ -159,7 +159,7 @@ impl Repairs {
         self.state.lock().clone()
     }
 
-    /// Changes the state in memory; see [`Repairs::save`].
+    /// Changes the state in memory; see [`RepairTracker::save`].
     pub(crate) fn update(&self, change: impl FnOnce(&mut RepairState)) {
         let mut state = self.state.lock();
         change(&mut state);
@@ -179,10 +179,16 @@ impl Repairs {
         self.is_current.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn needs_saving(&self) -> bool {
-        self.saved
+    /// Like [`Self::save`], on a thread that may block.
+    pub(crate) async fn save_in_background(self: &Arc<Self>) {
+        let is_saved = self
+            .saved
             .try_lock()
-            .is_none_or(|saved| *saved != self.state())
+            .is_some_and(|saved| *saved == self.state());
+        if !is_saved {
+            let tracker = self.clone();
+            let _ = tokio::task::spawn_blocking(move || tracker.save()).await;
+        }
     }
 
     /// Writes the state if it has changed. Blocks.
@@ -268,18 +274,23 @@ pub struct Replacement {
     pub(crate) others: Vec<String>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read {} ({source}): run etcd cluster repair --replace", path.display())]
+pub struct UnreadableRequest {
+    path: PathBuf,
+    source: io::Error,
+}
+
 impl RepairRequest {
     /// An unreadable request is an error: without it, a member whose data is set aside would look
     /// like a new one.
-    pub fn load(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Self>, String> {
+    pub fn load(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Self>, UnreadableRequest> {
         let path = member_dir.join(REQUEST_FILE);
-        let unreadable = |error: &dyn std::fmt::Display| {
-            let path = path.display();
-            format!("cannot read {path} ({error}): run etcd cluster repair --replace")
+        let read = || {
+            let content = read_file(disk, &path)?;
+            Ok(content.map(|it| serde_json::from_slice(&it)).transpose()?)
         };
-        let content = read_file(disk, &path).map_err(|error| unreadable(&error))?;
-        let request = content.map(|content| serde_json::from_slice(&content));
-        request.transpose().map_err(|error| unreadable(&error))
+        read().map_err(|source| UnreadableRequest { path, source })
     }
 
     pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Shared by all handlers: the member, limits, admission, response headers.
 
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
@@ -52,6 +52,19 @@ pub struct Limits {
     pub token_kind: TokenKind,
 }
 
+/// What the process provides to the services.
+#[derive(Default)]
+pub struct Hooks {
+    /// Ends streams and calls that would otherwise last as long as their clients.
+    pub streams_end: CancellationToken,
+    /// Ends the keep-alive streams, which outlast the others.
+    pub keep_alives_end: CancellationToken,
+    /// Records calls.
+    pub audit: Option<Arc<Audit>>,
+    /// Runs the cluster diagnostics for the console.
+    pub diagnose: Option<Diagnose>,
+}
+
 /// Size allowed for a message in addition to the request it contains.
 const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 impl Limits {
@@ -87,26 +100,25 @@ impl ResponseSizes {
     }
 }
 
-/// State shared by all services.
-pub(super) struct Server {
+/// The methods of all gRPC services, and the state that they share.
+pub(super) struct Services {
     pub(super) node: NodeHandle,
     pub(super) limits: Limits,
     pub(super) sizes: ResponseSizes,
     pub(super) serving: Serving,
     /// Ends streams and calls that would otherwise last as long as their clients.
     pub(super) streams_end: CancellationToken,
-    /// If it is set, it ends the keep-alive streams instead.
-    pub(super) keep_alives_end: OnceLock<CancellationToken>,
+    pub(super) keep_alives_end: CancellationToken,
     pub(super) lock_limits: LockLimits,
     pub(super) recent_winners: RecentWinners,
     /// Limits log lines about failed logins by address; Unix sockets count as one.
     pub(super) failed_logins: RateLimit<Option<IpAddr>>,
     pub(super) login_rounds: LoginRounds,
     pub(super) sampler: Sampler,
-    pub(super) diagnose: OnceLock<Diagnose>,
+    pub(super) diagnose: Option<Diagnose>,
     /// The latest response to `Hosts`, and when it was made.
     pub(super) hosts: tokio::sync::Mutex<Option<(std::time::Instant, HostsResponse)>>,
-    pub(super) audit: OnceLock<Arc<Audit>>,
+    pub(super) audit: Option<Arc<Audit>>,
 }
 
 /// The usual ratio of election timeout and heartbeat interval.
@@ -117,28 +129,28 @@ const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-impl Server {
+impl Services {
     pub(super) fn new(
         node: NodeHandle,
         limits: Limits,
         sizes: ResponseSizes,
-        streams_end: CancellationToken,
+        hooks: Hooks,
     ) -> Self {
         Self {
             node,
             limits,
             sizes,
             serving: Serving::new(),
-            streams_end,
-            keep_alives_end: OnceLock::new(),
+            streams_end: hooks.streams_end,
+            keep_alives_end: hooks.keep_alives_end,
             lock_limits: LockLimits::default(),
             recent_winners: RecentWinners::default(),
             failed_logins: RateLimit::default(),
             login_rounds: LoginRounds::default(),
             sampler: Sampler::default(),
-            diagnose: OnceLock::new(),
+            diagnose: hooks.diagnose,
             hosts: tokio::sync::Mutex::default(),
-            audit: OnceLock::new(),
+            audit: hooks.audit,
         }
     }
 
@@ -147,12 +159,12 @@ impl Server {
         self.admit_if(context, "unary", false)
     }
 
-    /// [`Server::check_call`] for calls that learners also support.
+    /// [`Services::check_call`] for calls that learners also support.
     pub(super) fn admit_learner(&self, context: &Context) -> Result<(), Status> {
         self.admit_if(context, "unary", true)
     }
 
-    /// [`Server::check_call`] for calls that read replicas also support.
+    /// [`Services::check_call`] for calls that read replicas also support.
     pub(super) fn admit_replica(&self, context: &Context) -> Result<(), Status> {
         self.admit_if(context, "unary", self.node.is_read_replica())
     }
@@ -192,8 +204,8 @@ impl Server {
         )
     }
 
-    /// [`Server::leader_guard`] for streams without an end, which would keep their connections open
-    /// when the member stops.
+    /// [`Services::leader_guard`] for streams without an end, which would keep their connections
+    /// open when the member stops.
     pub(super) fn endless_guard(
         &self,
         headers: &HeaderMap,
@@ -201,8 +213,8 @@ impl Server {
         or_stopped(self.streams_end.clone(), self.leader_guard(headers))
     }
 
-    /// [`Server::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can
-    /// reach another member before its leases expire.
+    /// [`Services::endless_guard`] for keep-alives. It ends the stream sooner, so that the client
+    /// can reach another member before its leases expire.
     pub(super) fn renewal_guard(
         &self,
         headers: &HeaderMap,
@@ -212,8 +224,7 @@ impl Server {
             self.limits.election_timeout,
         );
         let leader = wants_leader(headers).then(|| self.node.leader_changes());
-        let end = self.keep_alives_end.get().unwrap_or(&self.streams_end);
-        or_stopped(end.clone(), async move {
+        or_stopped(self.keep_alives_end.clone(), async move {
             match leader {
                 Some(leader) => cut_off(leader, own, election_timeout).await,
                 None => std::future::pending().await,
@@ -221,7 +232,7 @@ impl Server {
         })
     }
 
-    /// [`Server::check_stream`] for keep-alives. A client whose stream was closed early must not
+    /// [`Services::check_stream`] for keep-alives. A client whose stream was closed early must not
     /// get `no leader` for its next one sooner than etcd would have closed the first (ADR 25).
     pub(super) fn admit_renewals(&self, context: &Context) -> Result<(), Status> {
         self.check_stream(context, false).map_err(|status| {
