@@ -123,7 +123,7 @@ pub(super) fn run(sources: &Sources<'_>) -> Inspected {
     })
 }
 
-/// A configuration that can be read, to be checked on this host: see `src/server/check.rs`.
+/// A configuration that can be read, to be checked on this host: see `src/check.rs`.
 #[derive(Debug)]
 pub struct Check {
     /// The configuration; `None` if a member would not get further than reading it.

@@ -261,7 +261,7 @@ impl World {
             return;
         }
         let member = &self.members[&id];
-        member.start_space.as_ref().unwrap().failed(&error);
+        member.start_space.as_ref().unwrap().ran_out();
         let mut usage = member.volume.as_ref().unwrap().usage.lock();
         usage.failures += 1;
         if usage.failures > FAILURES_MAX || self.swarm.voters == 1 && !usage.was_greedy {

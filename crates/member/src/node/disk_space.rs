@@ -2,7 +2,6 @@
 //! what it means.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -238,9 +237,9 @@ impl StartSpace {
         self.is_empty && self.disk.open(&path, Access::Read).is_ok()
     }
 
-    /// The process ends with this error.
-    pub fn failed(&self, error: &dyn Display) {
-        if self.is_empty && error.to_string().to_lowercase().contains("no space left") {
+    /// The process ends because a write has found no space.
+    pub fn ran_out(&self) {
+        if self.is_empty {
             let path = self.member_dir.join(NO_SPACE_FILE);
             // Without the file, the next start only fails like this one.
             let created = self.disk.open(&path, Access::Create);

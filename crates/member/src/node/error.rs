@@ -1,15 +1,21 @@
 //! Errors of requests, and failures that stop the process.
 
+use std::path::PathBuf;
+
+use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::node::queue::SendError;
+use crate::node::startup::error::UnusableData;
+use crate::node::startup::file_failure::FileFailure;
 use etcd_accounting::Overloaded;
 use etcd_base::disk::REBUILD;
-use etcd_base::types::MemberId;
+use etcd_base::types::{BoxError, MemberId};
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::ChangeRejected;
 use etcd_core::mvcc::MvccError;
 use etcd_core::quota::Exceeded;
+use etcd_core::raft::Rejected;
 use etcd_datadir::state::LoadError;
 use etcd_storage::store::StoreError;
 use etcd_storage::wal::WalError;
@@ -83,6 +89,9 @@ impl<T> From<SendError<T>> for NodeError {
     }
 }
 
+const REPLACE: &str = "replace it with etcdctl member replace; if the others are too few for a quorum, run etcd cluster \
+                       recover on one of them";
+
 /// Why a member's data can no longer take part in its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Exclusion {
@@ -91,9 +100,35 @@ pub enum Exclusion {
          member add, and start it with --initial-cluster-state=existing (it was member {0})"
     )]
     Removed(MemberId),
-    /// Its data is lost or has diverged. `remedy` is for a cluster that is managed with etcdctl.
-    #[error("{cause}{remedy}")]
-    Diverged { cause: String, remedy: String },
+    #[error("{}; {REPLACE}", self.without_remedy())]
+    LostData(Rejected),
+    /// The leader's log contradicts entries that this member has committed.
+    #[error("{}. Otherwise, {REPLACE}", self.without_remedy())]
+    AheadOfLeader(Rejected),
+    /// A quorum has other data.
+    #[error("{}: {rejoin_advice}", self.without_remedy())]
+    Diverged {
+        /// The IDs of that quorum.
+        members: String,
+        rejoin_advice: String,
+    },
+}
+
+impl Exclusion {
+    /// The message without the advice to use `etcdctl member`, which does not suit every host.
+    pub fn without_remedy(&self) -> String {
+        match self {
+            Self::Removed(_) => "the member has been permanently removed from the cluster".into(),
+            Self::LostData(rejected) => rejected.to_string(),
+            Self::AheadOfLeader(rejected) => format!(
+                "{rejected}. To continue with it, and discard the leader's newer writes, stop the other members and run etcd \
+                 cluster recover here"
+            ),
+            Self::Diverged { members, .. } => format!(
+                "the data of this member has diverged from that of a quorum of its cluster ({members})"
+            ),
+        }
+    }
 }
 
 /// Corruption of the database or the WAL. It is stored as its message.
@@ -145,9 +180,8 @@ impl From<StoreError> for Diagnosis {
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data cannot be used as it is. A restart does not help; the text says what does.
-    #[error("{0}")]
-    Rejected(String),
+    #[error(transparent)]
+    Rejected(#[from] UnusableData),
     #[error(transparent)]
     Excluded(#[from] Exclusion),
     /// The database or the WAL is corrupt.
@@ -158,11 +192,37 @@ pub enum StartError {
     Failed(#[from] Failure),
 }
 
+impl StartError {
+    /// Whether a restart cannot help unless something is changed.
+    pub fn is_final(&self) -> bool {
+        match self {
+            Self::Rejected(_) | Self::Excluded(_) => true,
+            Self::Corrupt(_) => false,
+            Self::Failed(failure) => {
+                matches!(failure, Failure::Inconsistent(_) | Failure::Excluded(_))
+            }
+        }
+    }
+
+    pub fn file(&self) -> FileFailure {
+        match self {
+            Self::Rejected(unusable) => FileFailure::behind(unusable),
+            Self::Failed(Failure::Task { error, .. }) => FileFailure::behind(&**error),
+            Self::Failed(Failure::DiskFull(path)) => FileFailure::at(path, Some(Errno::ENOSPC)),
+            Self::Excluded(_) | Self::Corrupt(_) | Self::Failed(_) => FileFailure::default(),
+        }
+    }
+
+    pub(crate) fn unrepairable(account: impl Into<String>) -> Self {
+        UnusableData::Unrepairable(account.into()).into()
+    }
+}
+
 impl From<StoreError> for StartError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Damaged { .. } => Self::Corrupt(error.into()),
-            StoreError::Format { .. } => Self::Rejected(error.to_string()),
+            StoreError::Format { .. } => UnusableData::Format(error).into(),
             other => failed(other),
         }
     }
@@ -187,60 +247,38 @@ impl From<WalError> for StartError {
     }
 }
 
-/// A failure that stops the process. The text says what happened and what to do.
+/// A failure that stops the process.
 #[derive(Debug, thiserror::Error)]
-#[error("{text}")]
-pub struct Failure {
-    text: String,
-    /// Whether a restart cannot help unless something is changed.
-    pub is_final: bool,
-    /// Set if the member must be replaced.
-    pub exclusion: Option<Exclusion>,
-    /// Whether the member still works, so that it can drain its clients first.
-    pub is_orderly: bool,
+pub enum Failure {
+    /// A thread, a task or the start has failed.
+    #[error("{name}: {error}")]
+    Task { name: &'static str, error: BoxError },
+    /// With the member directory.
+    #[error(
+        "no space left on the file system of {0}: this member stops until there is, or until the others need it"
+    )]
+    DiskFull(PathBuf),
+    #[error("{cause}; restarting to rebuild the database from another member")]
+    NeedsRebuild { cause: String },
+    /// The hash of this member's data differs from that of a quorum.
+    #[error("{0} found data inconsistency with peers: {REBUILD}")]
+    Inconsistent(MemberId),
+    #[error(transparent)]
+    Excluded(#[from] Exclusion),
 }
 
 impl Failure {
-    /// The failure of a thread.
-    pub fn new(thread: &'static str, reason: impl std::fmt::Display) -> Self {
-        Self {
-            text: format!("{thread}: {reason}"),
-            is_final: false,
-            exclusion: None,
-            is_orderly: false,
-        }
+    pub fn new(name: &'static str, error: impl Into<BoxError>) -> Self {
+        let error = error.into();
+        Self::Task { name, error }
     }
 
-    /// The member has decided to stop, and is to be restarted.
-    pub(crate) fn orderly(text: String) -> Self {
-        Self {
-            text,
-            is_final: false,
-            exclusion: None,
-            is_orderly: true,
-        }
-    }
-
-    /// This member must not take part in its cluster.
-    pub fn rejected(text: String) -> Self {
-        Self {
-            text,
-            is_final: true,
-            exclusion: None,
-            is_orderly: false,
-        }
+    /// Whether the member has decided to stop and still works, so that it can drain its clients.
+    pub fn is_orderly(&self) -> bool {
+        matches!(self, Self::DiskFull(_) | Self::NeedsRebuild { .. })
     }
 }
 
-impl From<Exclusion> for Failure {
-    fn from(exclusion: Exclusion) -> Self {
-        Self {
-            exclusion: Some(exclusion.clone()),
-            ..Self::rejected(exclusion.to_string())
-        }
-    }
-}
-
-pub(crate) fn failed(reason: impl std::fmt::Display) -> StartError {
-    Failure::new("start", reason).into()
+pub(crate) fn failed(error: impl Into<BoxError>) -> StartError {
+    Failure::new("start", error).into()
 }

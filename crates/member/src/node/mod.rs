@@ -80,7 +80,9 @@ pub use settings::{
     Settings,
 };
 pub use startup::bootstrap::Bootstrap;
-pub use startup::forcing::Forcing;
+pub use startup::error::UnusableData;
+pub use startup::file_failure::FileFailure;
+pub use startup::forcing::{Forcing, ForcingRefused};
 pub use startup::foreign_data::reject_foreign_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};

@@ -19,7 +19,7 @@ use etcd_base::disk::{Disk, Fault, RealDisk, SimulatedDisk};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_cli::exit::Failure;
 use etcd_core::membership::ConfigurationChange;
-use etcd_member::node::StartError;
+use etcd_member::node::{StartError, UnusableData};
 use etcd_member::test_support::settings;
 use etcd_storage::bbolt::File;
 use etcd_storage::store::{Bucket, BucketWrite, Mark, PAGE_CACHE_BYTES, Store, Unfinished};
@@ -413,7 +413,7 @@ fn no_interruption_of_a_restore_ends_in_an_empty_cluster() {
                 match start(&disk.fork()) {
                     Ok(98) => {}
                     Ok(1) if !marked => {}
-                    Err(StartError::Rejected(text)) if text.contains("was interrupted") => {}
+                    Err(StartError::Rejected(UnusableData::InterruptedRestore { .. })) => {}
                     other => panic!("{fault:?} at call {calls}: {other:?}, {restored:?}"),
                 }
                 // The command rejects the directory of a complete member.
@@ -495,9 +495,10 @@ fn a_restore_that_fails_leaves_a_mark_and_can_be_repeated() {
         let rejected = etcd_member::node::open(&disk, &settings)
             .map(drop)
             .unwrap_err();
-        assert!(
-            matches!(&rejected, StartError::Rejected(text) if text.contains("was interrupted"))
-        );
+        assert!(matches!(
+            &rejected,
+            StartError::Rejected(UnusableData::InterruptedRestore { .. })
+        ));
     };
     for format in ["go", "native"] {
         let flags = format!("--data-dir $/{format} --format {format} --disable-auth");

@@ -209,8 +209,9 @@ impl Repairer {
                     rebuilt => rebuilt.map(|()| None),
                 };
                 // The command learns the outcome from the exit status.
-                let rejected =
-                    |it| StartError::Rejected(self.explain("the repair failed", it).to_string());
+                let rejected = |it| {
+                    StartError::unrepairable(self.explain("the repair failed", it).to_string())
+                };
                 outcome.map_err(rejected)
             }
         };
@@ -308,7 +309,7 @@ impl Repairer {
                 ),
             ),
             RepairError::Other(StartError::Rejected(text)) => {
-                return StartError::Rejected(format!("{corruption}. {text}"));
+                return StartError::unrepairable(format!("{corruption}. {text}"));
             }
             RepairError::Other(StartError::Excluded(exclusion)) => return exclusion.clone().into(),
             RepairError::Other(error) => (corruption, format!("The repair failed: {error}")),
@@ -490,7 +491,7 @@ impl Repairer {
         let voters = members.iter().filter(|it| !it.is_learner).count();
         if !own.is_learner && voters + usize::from(has_witness) < 3 {
             let text = "Its removal needs its own vote: run etcd cluster recover on the other member, then add this one again";
-            return Err(StartError::Rejected(text.to_owned()).into());
+            return Err(StartError::unrepairable(text).into());
         }
         let database = store::locate(&*self.disk, &settings.member_dir);
         let used_bytes =

@@ -372,10 +372,7 @@ impl Repairs {
         }
         self.tracker.update(|state| state.stopped_at = Some(now()));
         self.tracker.save_in_background().await;
-        let text = format!(
-            "{}; restarting to rebuild the database from another member",
-            reason.cause
-        );
+        let cause = reason.cause.clone();
         let tracker = self.tracker.clone();
         let requested = tokio::task::spawn_blocking(move || tracker.request_rebuild(reason));
         let requested = requested.await.ok()?;
@@ -384,7 +381,7 @@ impl Repairs {
                 |error| tracing::warn!(%error, "failed to request a rebuild of the database"),
             )
             .ok()?;
-        Some(Failure::orderly(text))
+        Some(Failure::NeedsRebuild { cause })
     }
 
     /// Never ends.

@@ -20,7 +20,6 @@ use crate::node::peer_client::PeerClient;
 use crate::node::storage::Storage;
 use crate::node::writes::proposals::Proposals;
 use etcd_accounting::Meter;
-use etcd_base::disk::REBUILD;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::MemberId;
@@ -125,7 +124,7 @@ impl HashChecker {
             log(&reason);
             return Err(
                 match rejection::judge(&self.observer.view().membership.voter_ids(), &objectors) {
-                    Standing::Diverged => Failure::rejected(format!("{reason}: {REBUILD}")),
+                    Standing::Diverged => Failure::Inconsistent(own),
                     _ => Failure::new(
                         "start",
                         format!(

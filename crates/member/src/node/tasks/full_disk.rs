@@ -113,10 +113,7 @@ impl FullDiskMonitor {
         self.tracker
             .update(|state| state.has_disk_alarm = has_alarm);
         self.tracker.save_in_background().await;
-        Failure::orderly(format!(
-            "no space left on the file system of {}: this member stops until there is, or until the others need it",
-            self.member_dir.display()
-        ))
+        Failure::DiskFull(self.member_dir.clone())
     }
 }
 

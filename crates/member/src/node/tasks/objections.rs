@@ -40,7 +40,7 @@ pub(crate) async fn run(inbox: Arc<Inbox>, rejoin_advice: String) {
         tokio::time::sleep(INTERVAL).await;
     };
     let _ = inbox.failures.send(Failure::from(Exclusion::Diverged {
-        cause: format!("the data of this member has diverged from that of a quorum of its cluster ({members}): "),
-        remedy: rejoin_advice,
+        members,
+        rejoin_advice,
     }));
 }
