@@ -207,11 +207,15 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Diagnostic>, Option<Membe
         return (vec![pitfalls::lost_settings()], None);
     }
     found.extend(pitfalls::diagnose(config, stored, &check.unread_files));
-    if let Ok((loaded, bytes)) = store::peek_with_size(&RealDisk, &config.member.member_dir()) {
+    if let Ok(loaded) = store::peek(&RealDisk, &config.member.member_dir()) {
         let has_alarm = loaded.buckets.iter().any(|it| it.bucket == Bucket::Alarm);
         let own = stored.and_then(|(id, membership)| membership.member(id));
         let is_standby = own.is_some_and(|it| it.is_learner && !it.awaits_promotion);
-        found.extend(quota::problem(config, bytes, has_alarm || is_standby));
+        found.extend(quota::problem(
+            config,
+            loaded.content_bytes,
+            has_alarm || is_standby,
+        ));
     }
     let state = summary.and_then(|stored| {
         let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())

@@ -34,11 +34,11 @@ pub(super) enum RequestError {
 /// A key or a directory.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Node {
+pub(super) struct V2Node {
     pub(super) key: String,
     pub(super) value: String,
     pub(super) created_index: u64,
-    pub(super) nodes: Vec<Node>,
+    pub(super) nodes: Vec<V2Node>,
     /// The store's index when this was read.
     #[serde(skip)]
     pub(super) read_index: u64,
@@ -48,7 +48,7 @@ pub(super) struct Node {
 #[serde(untagged)]
 enum Body {
     Success {
-        node: Node,
+        node: V2Node,
     },
     Failure {
         #[serde(rename = "errorCode")]
@@ -80,7 +80,7 @@ impl<'a> V2Client<'a> {
     }
 
     /// A linearizable read; `None` if the key does not exist.
-    pub(super) async fn get(&self, key: &str) -> Result<Option<Node>, RequestError> {
+    pub(super) async fn get(&self, key: &str) -> Result<Option<V2Node>, RequestError> {
         let target = format!("{key}?quorum=true");
         self.request(Method::GET, &target, "", KEY_NOT_FOUND).await
     }
@@ -114,7 +114,7 @@ impl<'a> V2Client<'a> {
         target: &str,
         form: &str,
         expected: u32,
-    ) -> Result<Option<Node>, RequestError> {
+    ) -> Result<Option<V2Node>, RequestError> {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send(method, target, form)).await;
         let response =
             response.map_err(|_| RequestError::Unavailable("i/o timeout".to_owned()))??;
@@ -130,7 +130,7 @@ impl<'a> V2Client<'a> {
                 let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
                 let newest = node.nodes.iter().map(|node| node.created_index).max();
                 let read_index = index.or(newest).unwrap_or(node.created_index);
-                Ok(Some(Node { read_index, ..node }))
+                Ok(Some(V2Node { read_index, ..node }))
             }
             Ok(Body::Failure { code, .. }) if code == expected => Ok(None),
             Ok(Body::Failure { code, message }) => {

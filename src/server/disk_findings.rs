@@ -5,9 +5,9 @@ use etcd_platform::diagnostic::{Code, Diagnostic};
 
 /// The most urgent come first.
 pub(super) fn findings(node: &NodeHandle) -> impl Iterator<Item = Diagnostic> {
-    let state = node.repair_state();
+    let state = node.repairs.state();
     let space = node.disk_space();
-    let values = node.corrupt_values();
+    let values = node.repairs.corrupt_values();
     let repaired = RepairKind::ALL
         .into_iter()
         .rfind(|kind| state.is_recent(*kind));

@@ -225,13 +225,14 @@ impl Serving {
             stop_serving_on_defragment: config.feature_gates.enabled("StopGRPCServiceOnDefrag"),
             token_kind,
         };
-        let services = rpc::Services::new(node.clone(), limits, self.streams_end.clone());
-        services.end_keep_alives_with(self.keep_alives_end.clone());
-        if let Some(audit) = audit {
-            services.audit_with(audit);
-        }
+        let hooks = rpc::Hooks {
+            streams_end: self.streams_end.clone(),
+            keep_alives_end: self.keep_alives_end.clone(),
+            audit,
+            diagnose: config.http.console.then(|| overview::judge(node.clone())),
+        };
+        let services = rpc::Router::new(node.clone(), limits, hooks);
         if config.http.console {
-            services.set_diagnose(overview::judge(node.clone()));
             let sampler = services.clone().run_sampler(config.member.member_dir());
             *self.sampler.lock() = Some(tokio::spawn(sampler));
         }

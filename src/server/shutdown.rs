@@ -121,7 +121,7 @@ async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Rec
         tokio::time::sleep(LEADERSHIP_TRANSFER_GRACE).await;
     }
     serving.finish_metrics().await;
-    node.release_witness().await;
+    node.witness.release().await;
 }
 
 /// Drains clients to other members before this one is removed, and reports when their calls have
@@ -197,7 +197,7 @@ async fn transfer_leadership(node: &NodeHandle) -> bool {
         return false;
     }
     let began = Instant::now();
-    let outcome = node.transfer_to_any().await;
+    let outcome = node.members.transfer_to_any().await;
     match &outcome {
         Ok(next) => tracing::info!(
             "local-member-id" = %own,

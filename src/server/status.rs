@@ -106,7 +106,7 @@ impl Line {
             members: Some(members),
             peers,
             catch_up: self.catch_up.text(&self.node),
-            witness: self.node.witness().map(witness_status::label),
+            witness: self.node.witness.state().map(witness_status::label),
             db_bytes: Some((
                 u64::try_from(view.size_bytes).unwrap_or(0),
                 self.quota_bytes,
@@ -352,7 +352,9 @@ fn gather(node: &NodeHandle, expected: &Expected, problems: &Problems, metrics: 
     let lag = status.applied_index.saturating_sub(status.checkpoint_index);
     metrics.checkpoint_lag_entries.set(lag as i64);
     metrics.log_dropped.advance_to(logging::dropped());
-    metrics.corrupt_values.set(node.corrupt_values() as i64);
+    metrics
+        .corrupt_values
+        .set(node.repairs.corrupt_values() as i64);
     let alarms = view.alarms.list(AlarmType::None as i32);
     let alarms = alarms.iter().map(|alarm| {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);

@@ -15,7 +15,7 @@ pub(super) fn label(state: WitnessState) -> &'static str {
 
 /// Why the witness does not help this member.
 pub(super) fn finding(node: &NodeHandle) -> Option<Diagnostic> {
-    let state = node.witness()?;
+    let state = node.witness.state()?;
     let (code, text) = match (state.health, state.rejected) {
         (Some(Err(error)), _) => (
             Code::WitnessUnavailable,
@@ -31,9 +31,9 @@ pub(super) fn finding(node: &NodeHandle) -> Option<Diagnostic> {
 }
 
 pub(super) fn gather(node: &NodeHandle, metrics: &Metrics) {
-    let states = node.witness().map(|state| {
+    let states = node.witness.state().map(|state| {
         [
-            Some(if state.health == Some(Ok(())) {
+            Some(if matches!(state.health, Some(Ok(()))) {
                 "available"
             } else {
                 "unavailable"

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 
 use etcd_archive::storage::ConditionalBucket;
+use etcd_base::types::BoxError;
 use etcd_config::Config;
 use etcd_member::node::{ObjectVersion, WitnessSettings, WitnessStore, witness_timeout};
 use etcd_pki::{PkiStore, names};
@@ -40,14 +41,15 @@ struct StoreClient {
 
 impl StoreClient {
     /// Reads the credentials each time, so that new ones need no restart.
-    async fn bucket(&self, location: &str) -> Result<Arc<ConditionalBucket>, String> {
+    async fn bucket(&self, location: &str) -> Result<Arc<ConditionalBucket>, BoxError> {
         let path = self.credentials.display();
         let content = tokio::fs::read(&self.credentials).await.map_err(|error| {
             format!(
                 "cannot read the credentials in {path}: {error}; see ETCD_WITNESS_CREDENTIALS_FILE"
             )
         })?;
-        let (inputs, mut opened) = ((location.to_owned(), content), self.opened.lock().await);
+        let inputs = (location.to_owned(), content);
+        let mut opened = self.opened.lock().await;
         if let Some((_, bucket)) = opened.as_ref().filter(|(known, _)| *known == inputs) {
             return Ok(bucket.clone());
         }
@@ -59,8 +61,7 @@ impl StoreClient {
             tokio::task::spawn_blocking(move || ConditionalBucket::open(&location, &variables))
                 .await;
         let bucket = Arc::new(
-            bucket
-                .map_err(|error| error.to_string())?
+            bucket?
                 .map_err(|reason| format!("{reason} (the credentials are in {path})"))?
                 .with_timeout(self.timeout),
         );
@@ -75,8 +76,8 @@ impl WitnessStore for StoreClient {
         &self,
         location: &str,
         name: &str,
-    ) -> Result<Option<(Bytes, ObjectVersion)>, String> {
-        self.bucket(location).await?.get(name).await
+    ) -> Result<Option<(Bytes, ObjectVersion)>, BoxError> {
+        Ok(self.bucket(location).await?.get(name).await?)
     }
 
     async fn get_beside(
@@ -84,8 +85,9 @@ impl WitnessStore for StoreClient {
         location: &str,
         name: &str,
         sibling: &str,
-    ) -> Result<Option<(Bytes, ObjectVersion)>, String> {
-        self.bucket(location).await?.get_beside(name, sibling).await
+    ) -> Result<Option<(Bytes, ObjectVersion)>, BoxError> {
+        let bucket = self.bucket(location).await?;
+        Ok(bucket.get_beside(name, sibling).await?)
     }
 
     async fn put(
@@ -94,10 +96,8 @@ impl WitnessStore for StoreClient {
         name: &str,
         content: Bytes,
         replaced: Option<ObjectVersion>,
-    ) -> Result<Option<ObjectVersion>, String> {
-        self.bucket(location)
-            .await?
-            .put(name, content, replaced)
-            .await
+    ) -> Result<Option<ObjectVersion>, BoxError> {
+        let bucket = self.bucket(location).await?;
+        Ok(bucket.put(name, content, replaced).await?)
     }
 }

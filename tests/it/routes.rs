@@ -144,7 +144,7 @@ fn decisions() -> Decisions {
         ("metrics", client::metrics_patterns()),
         ("peer", peer::patterns()),
         ("proxy", etcd_proxy::page_patterns()),
-        ("rpc", etcd_api::rpc::Services::paths()),
+        ("rpc", etcd_api::rpc::Router::paths()),
     ];
     let routes = tables
         .into_iter()

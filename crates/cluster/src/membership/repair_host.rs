@@ -219,10 +219,10 @@ impl HostRepair {
 
 /// Fails if the quota has been lost with the other settings, and the data exceeds the default.
 fn require_room(config: &Config, is_learner: bool) -> Outcome {
-    let peeked = store::peek_with_size(&RealDisk, &config.member.member_dir());
+    let peeked = store::peek(&RealDisk, &config.member.member_dir());
     let problem = peeked
         .ok()
-        .and_then(|(_, bytes)| quota::problem(config, bytes, is_learner));
+        .and_then(|it| quota::problem(config, it.content_bytes, is_learner));
     match problem.filter(|it| it.is_critical()) {
         Some(problem) => Err(format!("{problem}, and repeat this command").into()),
         None => Ok(()),
