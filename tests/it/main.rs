@@ -5,6 +5,7 @@
 mod advice;
 mod archive;
 mod backup_health;
+mod backup_service;
 mod browser;
 mod certificates;
 mod cluster;

@@ -340,18 +340,12 @@ fn a_cron_job_reads_the_keys_in_the_settings() {
     );
     fs::write(it.path("etc/etcd/backup.conf"), settings).unwrap();
     it.put("a");
-    let (job, etcdctl) = (
-        ["backup", "run", &directory],
-        ("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl")),
-    );
-    let saved = etcdutl(&[("ETCDROOT", &root), etcdctl], &job).unwrap();
+    let job = ["backup", "run", &directory];
+    let saved = etcdutl(&[("ETCDROOT", &root)], &job).unwrap();
     assert!(saved.contains(".db.age"), "{saved}");
     // The plaintext needs a place other than the destination.
     assert_fails(
-        etcdutl(
-            &[("ETCDROOT", &root), etcdctl, ("TMPDIR", "/dev/null")],
-            &job,
-        ),
+        etcdutl(&[("ETCDROOT", &root), ("TMPDIR", "/dev/null")], &job),
         "/dev/null",
     );
 }
@@ -365,7 +359,6 @@ fn the_snapshots_only_mode_encrypts() {
     let (identity, recipient) = (it.path("archive.key"), it.add_key("recovery.key"));
     it.add_key("archive.key");
     let variables = [
-        ("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl")),
         ("ETCDUTL_COMMAND", env!("CARGO_BIN_EXE_etcdutl")),
         ("ETCDCTL_ENDPOINTS", &it.member.endpoint),
         ("ETCD_BACKUP_IDENTITY_FILE", &identity),
@@ -403,7 +396,7 @@ fn the_snapshots_only_mode_encrypts() {
     save();
     assert!(!it.doctor_warns() && !Path::new(&expired).exists() && Path::new(&kept).exists());
     assert_fails(
-        run(script, &variables[..3], &[&directory]),
+        run(script, &variables[..2], &[&directory]),
         "no key is configured",
     );
 }

@@ -75,7 +75,6 @@ fn only_the_periodic_snapshots_of_a_directory_decide_its_key() {
         fs::create_dir_all(&directory).unwrap();
         let arguments = format!("backup run {flag} {}", directory.display());
         let mut command = host.command(env!("CARGO_BIN_EXE_etcdutl"), &arguments);
-        command.env("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl"));
         if is_own {
             command.env("ETCD_BACKUP_IDENTITY_FILE", &own_key);
             command.env("ETCD_BACKUP_RECIPIENTS", recipient.to_string());

@@ -103,10 +103,7 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
         env!("CARGO_BIN_EXE_etcdutl"),
         &format!("backup run {}", b.path("snapshots").display()),
     );
-    let backup = backup
-        .env("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl"))
-        .output()
-        .unwrap();
+    let backup = backup.output().unwrap();
     assert!(
         !backup.status.success() && text(&backup).contains("in a drill"),
         "{backup:?}"

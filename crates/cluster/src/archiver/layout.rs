@@ -15,7 +15,7 @@ use etcd_config::replacement::Installation;
 use etcd_pki::files;
 use etcd_storage::wal::Metadata;
 use etcd_tools::archive_keys::variable;
-use etcd_tools::backup_details::WAL_VARIABLE;
+use etcd_tools::backup::WAL_VARIABLE;
 use etcd_tools::latest_state::connect;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
@@ -90,7 +90,7 @@ pub(super) async fn find(
                 continue;
             }
         };
-        match etcd_tools::ctl::check_upstream(client.clone(), &wal_dir).await {
+        match etcd_tools::backup::check_upstream(client.clone(), &wal_dir).await {
             Ok(Ok(metadata)) => {
                 let deadline = Some(Instant::now() + host.timeout());
                 let listed = client
@@ -105,7 +105,7 @@ pub(super) async fn find(
             Ok(Err(error)) => {
                 return Err(format!("{error}. Check --data-dir, --wal-dir and --endpoint").into());
             }
-            Err(error) => errors.push(error),
+            Err(error) => errors.push(error.to_string()),
         }
     }
     Err(format!(

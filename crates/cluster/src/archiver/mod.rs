@@ -25,7 +25,7 @@ use etcd_base::types::ClusterId;
 use etcd_config as config;
 use etcd_pki::files::{self, FileAccess};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_tools::backup_details::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE};
+use etcd_tools::backup::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE};
 use etcd_tools::signals;
 
 const ARCHIVER: &str = "etcd-archiver.service";

@@ -95,9 +95,8 @@ fn active_key(host: &Host, recovery_keys: &BTreeSet<String>) -> Outcome<String> 
 
 /// Waits until no running archiver reports an earlier key of this cluster.
 async fn await_archivers(host: &Host) -> Outcome {
-    let (began, list) = (Instant::now(), async |client: &Client| {
-        client.backups(BackupsRequest::default(), deadline()).await
-    });
+    let began = Instant::now();
+    let list = async |client: &Client| client.backups(BackupsRequest::default(), deadline()).await;
     let mut settled_at = began + REPORT_INTERVAL;
     loop {
         let state = host.store.state()?;
@@ -106,7 +105,8 @@ async fn await_archivers(host: &Host) -> Outcome {
             .await?
             .backups;
         let active = state.registry.active_archive_key().map(|(_, it)| &it.id);
-        let (mut outdated, mut foreign, mut silent) = (Vec::new(), Vec::new(), Vec::new());
+        let mut outdated = Vec::new();
+        let mut foreign = Vec::new();
         let mut absent = Vec::new();
         for report in reports
             .iter()
@@ -125,11 +125,6 @@ async fn await_archivers(host: &Host) -> Outcome {
                 absent.extend(has_old_key.then_some(&*report.archiver));
             } else if has_old_key {
                 outdated.push(&*report.archiver);
-            } else if report.key_sets().skip(1).any(str::is_empty)
-                || report.key_sets().next().is_none_or(str::is_empty)
-                    && report.is_encrypted() != Some(false)
-            {
-                silent.push(&*report.archiver);
             } else if !keys.iter().all(is_ours) {
                 foreign.push(&*report.archiver);
             }
@@ -146,15 +141,7 @@ async fn await_archivers(host: &Host) -> Outcome {
                     foreign.join(", ")
                 ));
             }
-            if silent.is_empty() {
-                return Ok(());
-            }
-            return Err(format!(
-                "the new key is active, but the archivers on {} do not report theirs, because they or their members run an earlier \
-                 release: restart them, and check their keys with etcdutl backup list. Do not repeat this command",
-                silent.join(", ")
-            )
-            .into());
+            return Ok(());
         }
         if !outdated.is_empty() {
             let names = outdated.join(", ");

@@ -22,8 +22,7 @@ use etcd_base::types::{ClusterId, RestoreId};
 use etcd_client::Client;
 use etcd_config::{self as config, Config};
 use etcd_pki::files;
-use etcd_tools::backup_details::LAST_SENT;
-use etcd_tools::backup_details::WAL_VARIABLE;
+use etcd_tools::backup::{LAST_SENT, WAL_VARIABLE};
 use etcd_tools::latest_state::ARCHIVER_LAG_MAX;
 use etcd_tools::utl::BUMP_MARGIN;
 

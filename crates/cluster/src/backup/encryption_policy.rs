@@ -31,28 +31,6 @@ impl Host {
         Api::new(self, &state).call("for a quorum", has_role).await
     }
 
-    /// Whether the requirement would stop an archiver of an earlier release, which may well
-    /// encrypt. Adds a note if so.
-    pub(crate) async fn has_earlier_archiver(&self) -> Outcome<bool> {
-        let list =
-            async |client: &Client| client.backups(BackupsRequest::default(), deadline()).await;
-        let state = self.store.state()?;
-        let reports = Api::new(self, &state)
-            .call("for a member", list)
-            .await?
-            .backups;
-        let earlier = reports
-            .iter()
-            .find(|it| it.details.is_none() && !it.is_snapshot_only && it.is_running());
-        if let Some(earlier) = earlier {
-            self.report.note(format!(
-                "encryption is not required yet, because {} runs an earlier release: upgrade it, and repeat this command",
-                earlier.archiver
-            ));
-        }
-        Ok(earlier.is_some())
-    }
-
     /// Adds a note if the restored data and this host's backup settings disagree about encryption.
     /// The requirement is stored in the data, so a restore can change it.
     pub(crate) async fn compare_encryption(&self) -> Outcome {
@@ -95,7 +73,7 @@ impl Steps<'_> {
                 .filter(|report| !report.is_snapshot_only)
                 .flat_map(|report| &report.details);
             if !details.any(|details| details.is_encrypted) {
-                return Err(Error::Local("none reports that it encrypts yet. If that lasts, check that etcdctl and the running member are of this release".to_owned()));
+                return Err(Error::Local("none reports that it encrypts yet. If that lasts, see journalctl -u etcd-backup".to_owned()));
             }
             if !has_role(client).await? {
                 let name = ENCRYPTION_ROLE.to_owned();

@@ -16,16 +16,16 @@ use super::host::{Host, Outcome};
 use super::plan::Steps;
 use crate::host::service::MEMBER;
 use etcd_archive::Catalog;
-use etcd_archive::storage::{self, Storage, StorageError};
+use etcd_archive::storage::{self, LocationError, Storage, StorageError};
 use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_pki::{files, names, random_hex};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_tools::backup::LOCATION_VARIABLE;
 
 pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";
 pub(super) const TIMER: &str = "etcd-backup.timer";
-const LOCATION: &str = "ETCD_BACKUP_TO";
 /// The URL scheme of each kind of object store, and the prefix of its environment variables.
 const CREDENTIALS: [(&str, &str); 3] =
     [("s3://", "AWS_"), ("gs://", "GOOGLE_"), ("az://", "AZURE_")];
@@ -43,6 +43,22 @@ pub(super) const TEMPORARY: [&str; 7] = [
 const WRITABLE: [&str; 4] = ["/srv/", "/mnt/", "/media/", "/backup/"];
 /// Timeout for a listing that a command can do without.
 pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Why an archive cannot be listed or written to.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ArchiveAccessError {
+    #[error(transparent)]
+    Location(#[from] LocationError),
+    #[error(transparent)]
+    Request(StorageError),
+    /// The time ran out while a request was being repeated. Has the store's first complaint.
+    #[error("{0}")]
+    Retried(String),
+    #[error("no response within {} s", .0.as_secs())]
+    NoResponse(Duration),
+    #[error("its file system is read-only")]
+    ReadOnly,
+}
 
 /// This process's variables for a kind of object store. `None`: the location is not in one.
 pub(super) fn store_variables(location: &str) -> Option<Vec<(String, String)>> {
@@ -68,7 +84,7 @@ pub(super) async fn catalog(
     location: &str,
     variables: &[(String, String)],
     timeout: Duration,
-) -> Result<Catalog, String> {
+) -> Result<Catalog, ArchiveAccessError> {
     let list = async |storage: &dyn Storage| match storage.list().await {
         Err(StorageError::Missing(_)) if store_variables(location).is_none() => Ok(Vec::new()),
         files => files,
@@ -84,12 +100,12 @@ pub(super) async fn test_write(
     location: &str,
     variables: &[(String, String)],
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), ArchiveAccessError> {
     if store_variables(location).is_none() {
         let existing = Path::new(location).ancestors().find(|path| path.exists());
         let disk = existing.and_then(|path| statvfs(path).ok());
         if disk.is_some_and(|disk| disk.flags().contains(FsFlags::ST_RDONLY)) {
-            return Err("its file system is read-only".to_owned());
+            return Err(ArchiveAccessError::ReadOnly);
         }
         return Ok(());
     }
@@ -106,7 +122,7 @@ pub(super) async fn test_write(
 }
 
 /// The message for an error of [`catalog`] or [`test_write`].
-pub(super) fn unusable(location: &str, error: String) -> String {
+pub(super) fn unusable(location: &str, error: ArchiveAccessError) -> String {
     let location = without_secrets(location);
     format!(
         "cannot archive to {location}: {error}. Check the location, and the credentials in the environment"
@@ -118,17 +134,17 @@ async fn request<T>(
     variables: &[(String, String)],
     timeout: Duration,
     send: impl AsyncFnOnce(&dyn Storage) -> Result<T, StorageError>,
-) -> Result<T, String> {
+) -> Result<T, ArchiveAccessError> {
     let cause = Arc::new(OnceLock::new());
     let retried = cause.clone();
     let notice = Arc::new(move |cause: &str| drop(retried.set(cause.to_owned())));
     let storage = storage::open(location, variables, notice)?;
     match tokio::time::timeout(timeout, send(&*storage)).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(cause
-            .get()
-            .cloned()
-            .unwrap_or_else(|| format!("no response within {} s", timeout.as_secs()))),
+        Ok(result) => result.map_err(ArchiveAccessError::Request),
+        Err(_) => Err(match cause.get() {
+            Some(cause) => ArchiveAccessError::Retried(cause.clone()),
+            None => ArchiveAccessError::NoResponse(timeout),
+        }),
     }
 }
 
@@ -148,7 +164,7 @@ impl Host {
     }
 
     pub(super) fn backup_location(&self) -> Outcome<Option<String>> {
-        self.backup_setting(LOCATION)
+        self.backup_setting(LOCATION_VARIABLE)
     }
 
     fn cluster_key_path(&self) -> String {
@@ -227,7 +243,7 @@ impl Host {
             let directories = WRITABLE.join(", ");
             return Err(format!("--backup-to must be an s3://, gs:// or az:// URL, or a directory in one of {directories}").into());
         }
-        let mut changes = vec![(LOCATION, Some(location))];
+        let mut changes = vec![(LOCATION_VARIABLE, Some(location))];
         let key_path = self.cluster_key_path();
         if self.has_archive_key()? && self.backup_setting(IDENTITY_VARIABLE)?.is_none() {
             changes.push((IDENTITY_VARIABLE, Some(&key_path)));

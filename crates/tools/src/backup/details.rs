@@ -17,12 +17,6 @@ use etcd_base::pb::archivepb::BackupDetails;
 
 /// The file in the state directory that names the last log file that the archiver has uploaded.
 pub const LAST_SENT: &str = "queue/last-sent";
-/// Names the WAL directory of an upstream member, from which the archiver then reads.
-pub const WAL_VARIABLE: &str = "ETCD_BACKUP_WAL_DIR";
-/// Names the address at which the archiver serves its metrics.
-pub const METRICS_VARIABLE: &str = "ETCD_BACKUP_METRICS";
-/// How the status line of an archiver without a problem begins.
-pub const ARCHIVED_STATUS: &str = "every change until";
 const FILE: &str = ".verification";
 
 #[derive(Deserialize, Serialize)]
@@ -33,7 +27,11 @@ struct VerificationRecord {
 }
 
 /// Saves the result of a verification that has just ended.
-pub fn record_verification(state: &Path, location: &str, error: Option<String>) -> io::Result<()> {
+pub(super) fn record_verification(
+    state: &Path,
+    location: &str,
+    error: Option<String>,
+) -> io::Result<()> {
     let record = VerificationRecord {
         location: public_location(location),
         unix_milliseconds: Timestamp::now().as_millisecond(),
@@ -42,8 +40,22 @@ pub fn record_verification(state: &Path, location: &str, error: Option<String>) 
     replace_file(&RealDisk, &state.join(FILE), &serde_json::to_vec(&record)?)
 }
 
+/// Saves the result of a verification that was killed, unless a failure with a reason is saved.
+pub(super) fn record_unknown_failure(state: &Path) -> io::Result<()> {
+    let path = state.join(FILE);
+    if read_record(&path).is_ok_and(|record| record.error.is_some()) {
+        return Ok(());
+    }
+    // An empty file counts as a failure, and needs no space.
+    std::fs::write(path, "")
+}
+
+fn read_record(path: &Path) -> io::Result<VerificationRecord> {
+    Ok(serde_json::from_slice(&std::fs::read(path)?)?)
+}
+
 /// Omits the parts of a URL that may be credentials.
-pub fn public_location(location: &str) -> String {
+pub(crate) fn public_location(location: &str) -> String {
     let Some((scheme, rest)) = location.trim().split_once("://") else {
         return location.trim().to_owned();
     };
@@ -59,19 +71,20 @@ pub fn public_location(location: &str) -> String {
 }
 
 #[derive(Clone)]
-pub struct ArchiveDescription {
-    pub location: String,
+pub(super) struct ArchiveDescription {
+    pub(super) location: String,
     /// `None`: it is not encrypted.
-    pub keys: Option<KeySet>,
+    pub(super) keys: Option<KeySet>,
     /// The state directory, if the archiver has one.
-    pub state: Option<PathBuf>,
+    pub(super) state: Option<PathBuf>,
 }
 
 impl ArchiveDescription {
-    pub fn details(&self) -> BackupDetails {
+    pub(super) fn details(&self) -> BackupDetails {
         let mut details = BackupDetails {
             location: public_location(&self.location),
             is_encrypted: self.keys.is_some(),
+            // Archivers of 0.7.0 delete nothing beside one that does not say so.
             follows_retention: true,
             keys: self.keys.map(|it| it.to_string()).unwrap_or_default(),
             ..BackupDetails::default()
@@ -79,9 +92,7 @@ impl ArchiveDescription {
         let Some(path) = self.state.as_ref().map(|it| it.join(FILE)) else {
             return details;
         };
-        let record: io::Result<VerificationRecord> =
-            std::fs::read(&path).and_then(|it| Ok(serde_json::from_slice(&it)?));
-        match record {
+        match read_record(&path) {
             Ok(record) if record.location == details.location => {
                 let age = Timestamp::now()
                     .as_millisecond()
@@ -129,8 +140,10 @@ mod tests {
         record_verification(state.path(), "/old", None).unwrap();
         assert_eq!(archive.details().verification_age_milliseconds, None);
         record_verification(state.path(), "/new", Some("gap".to_owned())).unwrap();
+        record_unknown_failure(state.path()).unwrap();
         assert_eq!(archive.details().verification_error, "gap");
-        std::fs::write(state.path().join(FILE), "").unwrap();
+        record_verification(state.path(), "/new", None).unwrap();
+        record_unknown_failure(state.path()).unwrap();
         assert!(
             archive
                 .details()

@@ -4,8 +4,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use super::archive_keys::variable;
-use super::backup_details::WAL_VARIABLE;
+use super::settings::WAL_VARIABLE;
+use crate::archive_keys::variable;
 use etcd_base::disk::{DiskCapacity, capacity, unreserved_capacity};
 use etcd_config::{ServiceConfig, host_root};
 
@@ -31,7 +31,7 @@ static DIRECTORIES: LazyLock<Option<[PathBuf; 2]>> = LazyLock::new(|| {
 
 /// The file system of a directory as the member sees it, unless the member is known to use others.
 /// Blocks.
-pub fn shared_disk(directory: &Path) -> Option<DiskCapacity> {
+pub(super) fn shared_disk(directory: &Path) -> Option<DiskCapacity> {
     let is_of_root = |path: &PathBuf| path.metadata().is_ok_and(|found| found.uid() == 0);
     let capacity = match &*DIRECTORIES {
         Some(directories) if directories.iter().all(is_of_root) => capacity,

@@ -1,5 +1,4 @@
-//! Retention in the snapshots-only mode. The backup script of earlier releases calls it as
-//! `backup prune`.
+//! Retention in the snapshots-only mode.
 
 use std::path::Path;
 
@@ -7,49 +6,17 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use crate::print::{eprint, say};
+use super::error::{BackupError, failed};
+use super::log;
 use etcd_archive::{Retention, TimelineId};
-use etcd_base::go::path_error;
-use etcd_cli::exit::Failure;
-use etcd_cli::{Command, Flag, Invocation};
-
-pub(super) static COMMAND: Command = Command {
-    name: "prune",
-    usage: "<latest snapshot>",
-    short: "Deletes the expired snapshots in the directory of a snapshot",
-    flags: &[
-        Flag::uint("keep-hourly", "number of hours"),
-        Flag::uint("keep-daily", "number of days"),
-        Flag::uint("keep-weekly", "number of weeks"),
-    ],
-    run: Some(|invocation| Box::pin(async move { run(&invocation) })),
-    hidden: true,
-    beyond: true,
-    ..Command::NEW
-};
-
-fn run(invocation: &Invocation) -> Result<(), Failure> {
-    invocation.takes(1..=1, "backup prune requires exactly one argument")?;
-    invocation.require_flags(&["keep-hourly", "keep-daily", "keep-weekly"])?;
-    let count = |name| usize::try_from(invocation.flags.uint(name)).unwrap_or(usize::MAX);
-    let retention = Retention {
-        hours: count("keep-hourly"),
-        days: count("keep-daily"),
-        weeks: count("keep-weekly"),
-    };
-    say(prune(invocation.text(0).as_ref(), retention)?)
-}
 
 /// Deletes the expired snapshots beside the latest one. Returns a summary.
-pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failure> {
+pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, BackupError> {
     let latest = std::path::absolute(latest)?;
     let directory = latest.parent().unwrap_or(&latest);
     let name = directory.file_name().and_then(|it| it.to_str());
     if name.and_then(TimelineId::parse).is_some() {
-        return Err(Failure::error(format!(
-            "{} is a timeline of an archive, which only its archivers prune: see etcdutl backup retention",
-            directory.display()
-        )));
+        return Err(BackupError::Timeline(directory.to_owned()));
     }
     let (times, names): (Vec<Timestamp>, Vec<String>) = snapshots(directory)?.into_iter().unzip();
     // Later names are from a clock that was ahead. They would take the place of real ones, so they
@@ -58,15 +25,15 @@ pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failu
     let past = position.map_or(names.len(), |it| {
         times.partition_point(|time| *time <= times[it])
     });
-    let (retained, mut removed) = (retention.retained(&times[..past]), 0);
+    let retained = retention.retained(&times[..past]);
+    let mut removed = 0;
     for (index, name) in names[..past].iter().enumerate() {
         let path = directory.join(name);
         // The latest has just been verified, so it stays whatever the limits say.
         if !retained.contains(&index) && path != latest {
-            std::fs::remove_file(&path)
-                .map_err(|error| Failure::error(path_error("remove", &path, &error)))?;
-            eprint(format_args!(
-                "etcd-backup: deleted {}: expired under the retention of {retention}",
+            std::fs::remove_file(&path).map_err(failed("remove", &path))?;
+            log::info(format_args!(
+                "deleted {}: expired under the retention of {retention}",
                 path.display()
             ));
             removed += 1;
@@ -79,11 +46,11 @@ pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failu
 }
 
 /// The files `etcd-TIME-revREVISION.db` or `…-KEYS.db.age`, oldest first.
-fn snapshots(directory: &Path) -> Result<Vec<(Timestamp, String)>, Failure> {
-    let unreadable = |error| Failure::error(path_error("open", directory, &error));
+fn snapshots(directory: &Path) -> Result<Vec<(Timestamp, String)>, BackupError> {
+    let unreadable = failed("open", directory);
     let mut snapshots = Vec::new();
-    for entry in directory.read_dir().map_err(unreadable)? {
-        let entry = entry.map_err(unreadable)?;
+    for entry in directory.read_dir().map_err(&unreadable)? {
+        let entry = entry.map_err(&unreadable)?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let stem = name
             .strip_prefix("etcd-")
@@ -94,18 +61,61 @@ fn snapshots(directory: &Path) -> Result<Vec<(Timestamp, String)>, Failure> {
         else {
             continue;
         };
-        if entry.file_type().map_err(unreadable)?.is_file() {
+        if entry.file_type().map_err(&unreadable)?.is_file() {
             let time = time
                 .parse::<DateTime>()
                 .and_then(|it| TimeZone::UTC.to_timestamp(it));
-            let invalid = |_| {
-                Failure::error(format!(
-                    "{name} has no valid time: rename it to end with -kept.db"
-                ))
-            };
+            let invalid = |_| BackupError::NameWithoutTime(name.clone());
             snapshots.push((time.map_err(invalid)?, name));
         }
     }
     snapshots.sort();
     Ok(snapshots)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Prunes a snapshot of Wednesday noon and, for each of these days before it, two in each of
+    /// four hours. Returns the times of those that remain.
+    fn remaining(days_before: &[i64], [hours, days, weeks]: [usize; 3]) -> Vec<String> {
+        let directory = tempfile::tempdir().unwrap();
+        let create = |time: &str| {
+            let path = directory.path().join(format!("etcd-{time}00Z-rev1.db"));
+            std::fs::write(&path, "").unwrap();
+            path
+        };
+        for before in days_before {
+            let day = jiff::civil::date(2026, 6, 17) - jiff::Span::new().days(*before);
+            for hour in [0, 6, 12, 18] {
+                create(&format!("{}T{hour:02}00", day.strftime("%Y%m%d")));
+                create(&format!("{}T{hour:02}30", day.strftime("%Y%m%d")));
+            }
+        }
+        prune(&create("20260617T1200"), Retention { hours, days, weeks }).unwrap();
+        let remaining = snapshots(directory.path()).unwrap().into_iter();
+        remaining.map(|(_, name)| name[9..18].to_owned()).collect()
+    }
+
+    #[test]
+    fn the_newest_snapshot_of_each_period_remains() {
+        assert_eq!(
+            remaining(&[1, 2], [4, 0, 0]),
+            ["0616T0630", "0616T1230", "0616T1830", "0617T1200"]
+        );
+        assert_eq!(
+            remaining(&[1, 2, 3, 4], [0, 3, 0]),
+            ["0615T1830", "0616T1830", "0617T1200"]
+        );
+        assert_eq!(
+            remaining(&[7, 14, 21, 28], [0, 0, 4]),
+            ["0527T1830", "0603T1830", "0610T1830", "0617T1200"]
+        );
+    }
+
+    #[test]
+    fn only_periods_with_a_snapshot_count() {
+        assert_eq!(remaining(&[300, 400], [5, 5, 5]).len(), 6);
+    }
 }

@@ -1,117 +1,176 @@
-//! `backup run`: what the backup units run, through `packaging/etcd-backup`.
-//!
-//! Whatever connects to a member is left to `etcdctl`, which owns the `ETCDCTL_*` settings.
+//! One run of a backup unit or a cron job: chooses between a snapshot, the archiver and the
+//! verification.
 
-mod settings;
-mod snapshots;
-mod verification;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 
-use std::os::unix::process::CommandExt;
-
+use nix::libc::{O_DIRECTORY, O_PATH};
 use nix::sys::stat::{Mode, umask};
 
-use self::settings::{BackupSettings, COMPRESS_VARIABLE, KEEP_VARIABLES};
-use super::backup_location::LOCATION_VARIABLE;
-use crate::archive_keys::{IDENTITY_VARIABLE, variable};
-use crate::print::eprint;
-use etcd_archive::Retention;
-use etcd_base::go::path_error;
-use etcd_cli::exit::Failure;
-use etcd_cli::{Command, Flag, Invocation};
-
-pub(super) static COMMAND: Command = Command {
-    name: "run",
-    usage: "[directory]",
-    short: "Saves a snapshot and applies retention or, with ETCD_BACKUP_TO and no directory, runs the archiver",
-    flags: &[
-        Flag::bool(
-            "now",
-            "save one snapshot that is exempt from retention, and exit",
-        ),
-        Flag::bool(
-            "verify",
-            "verify the archive, and leave the result for the archiver",
-        )
-        .excluding(&["now"]),
-    ],
-    run: Some(|invocation| Box::pin(async move { run(&invocation).await.map_err(announce) })),
-    hidden: true,
-    beyond: true,
-    ..Command::NEW
+use super::archiver::{ArchiverError, ArchiverOptions, ArchiverSignals, archive};
+use super::error::{BackupError, failed};
+use super::members::BackupSources;
+use super::settings::{
+    BackupSettings, COMPRESS_VARIABLE, LOCATION_VARIABLE, METRICS_VARIABLE, WAL_VARIABLE,
 };
+use super::snapshots::{SnapshotCheck, SnapshotRun};
+use super::{log, units, verification};
+use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, variable};
+use etcd_cli::Program;
 
-/// The service's messages all have the same prefix.
-fn announce(failure: Failure) -> Failure {
-    if let Some(message) = failure.message {
-        eprint(format_args!("etcd-backup: {message}"));
-    }
-    Failure::silent(failure.code)
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum BackupTask {
+    /// Archives until it is stopped or, without an archive, saves the snapshot of this hour.
+    Regular,
+    /// Saves one snapshot that is exempt from retention.
+    Once,
+    Verify,
 }
 
-async fn run(invocation: &Invocation) -> Result<(), Failure> {
-    invocation.takes(0..=1, "specify at most one directory")?;
+pub(crate) struct RunOptions {
+    pub(crate) task: BackupTask,
+    /// A cron job's directory, which takes the place of the service's and of its archive.
+    pub(crate) directory: Option<PathBuf>,
+    pub(crate) program: &'static Program,
+    pub(crate) check_snapshot: SnapshotCheck,
+}
+
+pub(crate) async fn run(options: RunOptions) -> Result<(), BackupError> {
+    // What it writes is as secret as the database.
     umask(Mode::from_bits_truncate(0o077));
-    let settings = BackupSettings::read(invocation.args.first().cloned())?;
+    let settings = BackupSettings::read(options.directory)?;
     let location = variable(LOCATION_VARIABLE, &[]).filter(|_| settings.is_service);
-    let is_once = invocation.flags.bool("now");
-    match (location, invocation.flags.bool("verify")) {
-        (Some(location), true) => verification::run(&settings, &location).await,
-        (None, true) => Err(Failure::args(format!(
-            "--verify requires {LOCATION_VARIABLE}, and takes no directory"
-        ))),
-        (Some(location), false) => become_archiver(&settings, &location, is_once),
-        (None, false) => {
+    if options.task == BackupTask::Verify {
+        let location = location.ok_or(BackupError::NothingToVerify)?;
+        return verification::verify(&settings, &location).await;
+    }
+    let sources = BackupSources::read(options.program, &settings).await;
+    let sources = sources.map_err(BackupError::Connection)?;
+    let snapshot = SnapshotRun {
+        settings: &settings,
+        sources: &sources,
+        check: options.check_snapshot,
+        is_once: options.task == BackupTask::Once,
+    };
+    match location {
+        Some(location) if snapshot.is_once => archive_once(&snapshot, location).await,
+        Some(location) => archive_continuously(&settings, &sources, location).await,
+        None => {
             // No reason to go without a backup.
             if settings.compresses {
-                eprint(format_args!(
-                    "etcd-backup: {COMPRESS_VARIABLE} is ignored: only snapshots in an archive ({LOCATION_VARIABLE}) are compressed"
+                log::warn(format_args!(
+                    "{COMPRESS_VARIABLE} is ignored: only snapshots in an archive ({LOCATION_VARIABLE}) are compressed"
                 ));
             }
-            snapshots::run(&settings, is_once)
+            snapshot.run().await
         }
     }
 }
 
-/// Except for a single snapshot, it only returns if that fails.
-fn become_archiver(
+/// The options for a single snapshot.
+fn archiver_options(
     settings: &BackupSettings,
-    location: &str,
-    is_once: bool,
-) -> Result<(), Failure> {
-    let mut archiver = settings.command(&settings.etcdctl);
-    archiver.args(["snapshot", "archive", location]);
-    archiver.args(settings.compresses.then_some("--compress"));
-    if is_once {
-        // The archiver may be running, and owns the rest of the directory.
-        let state = settings.directory.join("once");
-        std::fs::create_dir_all(&state)
-            .map_err(|error| Failure::error(path_error("mkdir", &state, &error)))?;
-        let status = archiver
-            .env("STATE_DIRECTORY", state)
-            .arg("--once")
-            .status();
-        let status = status.map_err(|error| settings.cannot_run_etcdctl(&error))?;
-        if status.success() {
-            return Ok(());
+    sources: &BackupSources,
+    location: String,
+    state: PathBuf,
+) -> ArchiverOptions {
+    ArchiverOptions {
+        location,
+        store_variables: settings.overrides.clone(),
+        members: sources.all.clone(),
+        state: Some(state),
+        retention: None,
+        compresses: settings.compresses,
+        identity: settings.variable(IDENTITY_VARIABLE),
+        identity_source: None,
+        recipients: settings.variable(RECIPIENTS_VARIABLE),
+        wal_dir: settings.variable(WAL_VARIABLE),
+        metrics: None,
+    }
+}
+
+async fn archive_continuously(
+    settings: &BackupSettings,
+    sources: &BackupSources,
+    location: String,
+) -> Result<(), BackupError> {
+    let signals = ArchiverSignals::listen()?;
+    // The archiver would retry for ever.
+    if variable("INVOCATION_ID", &[]).is_some() && is_read_only_view(location.as_ref()) {
+        return Err(BackupError::ReadOnlyInSandbox(location));
+    }
+    units::mark_as_archiver()?;
+    let mut options = archiver_options(settings, sources, location, settings.directory.clone());
+    let original = variable(IDENTITY_VARIABLE, &[]);
+    options.identity_source = original.filter(|it| Some(it) != options.identity.as_ref());
+    options.retention = Some(settings.explicit_retention());
+    options.metrics = settings.variable(METRICS_VARIABLE);
+    Ok(archive(options, signals).await?)
+}
+
+/// A snapshot's place in the archive needs a quorum. Without one, it goes to the service's
+/// directory.
+async fn archive_once(local: &SnapshotRun<'_>, location: String) -> Result<(), BackupError> {
+    let signals = ArchiverSignals::listen()?;
+    let interrupted = signals.stop.clone();
+    let directory = &local.settings.directory;
+    // The archiver may be running, and owns the rest of the directory.
+    let state = directory.join("once");
+    fs::create_dir_all(&state).map_err(failed("mkdir", &state))?;
+    let options = archiver_options(local.settings, local.sources, location, state);
+    let Err(error) = archive(options, signals).await else {
+        return Ok(());
+    };
+    let call_with_quorum = local.sources.is_encryption_required();
+    match interrupted.run_until_cancelled(call_with_quorum).await {
+        None => Err(ArchiverError::Interrupted.into()),
+        Some(Ok(_)) => Err(error.into()),
+        Some(Err(_)) => {
+            BackupError::from(error).report();
+            local.run().await?;
+            Err(BackupError::SavedLocally(directory.clone()))
         }
-        // A snapshot's place in the archive needs a quorum.
-        if snapshots::is_encryption_required(settings).is_some() {
-            return Err(Failure::silent(1));
-        }
-        snapshots::run(settings, true)?;
-        return Err(Failure::error(format!(
-            "the cluster has no quorum, so the snapshot is in {}, not in the archive",
-            settings.directory.display()
-        )));
     }
-    // A default must not pass for a setting, which may shorten the archive's retention.
-    let Retention { hours, days, weeks } = settings.retention;
-    for ((name, flag), count) in KEEP_VARIABLES.into_iter().zip([hours, days, weeks]) {
-        archiver.args(settings.variable(name).map(|_| format!("--{flag}={count}")));
+}
+
+/// Whether a directory is on a read-only mount of a writable file system, as in a unit's sandbox. A
+/// file system that is read-only itself may recover.
+fn is_read_only_view(directory: &Path) -> bool {
+    let find = || {
+        let mut options = File::options();
+        options.read(true).custom_flags(O_PATH | O_DIRECTORY);
+        let directory = options.open(directory).ok()?;
+        let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", directory.as_raw_fd()));
+        let about = about.ok()?;
+        let mount_id = about.lines().find_map(|it| it.strip_prefix("mnt_id:"))?;
+        let mounts = fs::read("/proc/self/mountinfo").ok()?;
+        is_read_only_mount(&String::from_utf8_lossy(&mounts), mount_id.trim())
+    };
+    find().unwrap_or(false)
+}
+
+/// In `mountinfo`, the options of a mount are its sixth field, and those of its file system are the
+/// third after a dash.
+fn is_read_only_mount(mountinfo: &str, mount_id: &str) -> Option<bool> {
+    let mut mounts = mountinfo.lines();
+    let mount = mounts.find(|it| it.split(' ').next() == Some(mount_id))?;
+    let of_mount = mount.split(' ').nth(5)?;
+    let of_file_system = mount.split_once(" - ")?.1.split(' ').nth(2)?;
+    Some(of_mount.starts_with("ro") && of_file_system.starts_with("rw"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sandbox_is_told_from_a_read_only_disk() {
+        let mounts = "1 0 8:1 / / ro,relatime shared:1 - ext4 /dev/sda1 rw,errors=remount-ro\n\
+            12 1 8:1 /srv /srv rw,relatime - ext4 /dev/sda1 rw\n\
+            13 1 8:2 / /mnt ro - ext4 /dev/sda2 ro\n";
+        let found = ["1", "12", "13"].map(|id| is_read_only_mount(mounts, id));
+        assert_eq!(found, [Some(true), Some(false), Some(false)]);
     }
-    let source = variable(IDENTITY_VARIABLE, &[]);
-    if source != settings.variable(IDENTITY_VARIABLE) {
-        archiver.args(source.map(|it| format!("--identity-source={it}")));
-    }
-    Err(settings.cannot_run_etcdctl(&archiver.exec()))
 }

@@ -1,39 +1,61 @@
-//! The settings of the backup units: their environment, and what `etcd-backup-setup prepare` has
-//! handed over. A cron job has neither, and reads backup.conf itself.
+//! The settings of a backup. A unit has them in its environment, and in the files that `prepare`
+//! has handed over. A cron job has neither, and reads backup.conf itself.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::io;
-use std::os::unix::ffi::OsStringExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+use super::log;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, variable};
-use crate::print::eprint;
-use crate::utl::backup_location;
 use etcd_archive::Retention;
 use etcd_base::go::path_error;
-use etcd_cli::exit::Failure;
+use etcd_base::types::BoxError;
 use etcd_config::host_root;
 use etcd_pki::{PkiStore, names};
 
-/// Variables that name a file with credentials; `packaging/etcd-backup-setup` has the same list.
-const KEY_VARIABLES: [&str; 4] = [
+/// Relative to the host's root.
+pub(crate) const SETTINGS: &str = "etc/etcd/backup.conf";
+/// Names the archive. Without it, the service only saves snapshots.
+pub const LOCATION_VARIABLE: &str = "ETCD_BACKUP_TO";
+/// Names the WAL directory of an upstream member, from which the archiver then reads.
+pub const WAL_VARIABLE: &str = "ETCD_BACKUP_WAL_DIR";
+/// Names the address at which the archiver serves its metrics.
+pub const METRICS_VARIABLE: &str = "ETCD_BACKUP_METRICS";
+pub(super) const COMPRESS_VARIABLE: &str = "ETCD_BACKUP_COMPRESS";
+/// How the variables begin that say how to connect to the members.
+pub(super) const CONNECTION_PREFIX: &str = "ETCDCTL_";
+/// Variables that name a file with credentials. A unit gets a copy under the variable's name.
+pub(super) const KEY_VARIABLES: [&str; 4] = [
     "GOOGLE_SERVICE_ACCOUNT",
     "GOOGLE_SERVICE_ACCOUNT_PATH",
     "GOOGLE_APPLICATION_CREDENTIALS",
     IDENTITY_VARIABLE,
 ];
-
-/// Each with the archiver's flag.
-pub(super) const KEEP_VARIABLES: [(&str, &str); 3] = [
-    ("ETCD_BACKUP_KEEP_HOURLY", "keep-hourly"),
-    ("ETCD_BACKUP_KEEP_DAILY", "keep-daily"),
-    ("ETCD_BACKUP_KEEP_WEEKLY", "keep-weekly"),
+/// The file in a unit's runtime directory with the variables for this host's member.
+pub(super) const CONNECTION_FILE: &str = "connection";
+const KEEP_VARIABLES: [&str; 3] = [
+    "ETCD_BACKUP_KEEP_HOURLY",
+    "ETCD_BACKUP_KEEP_DAILY",
+    "ETCD_BACKUP_KEEP_WEEKLY",
 ];
-/// The file that each unit is handed.
-const CONNECTION: &str = "connection";
-pub(super) const COMPRESS_VARIABLE: &str = "ETCD_BACKUP_COMPRESS";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SettingsError {
+    #[error("/{SETTINGS} cannot be read ({0}): run this command as root")]
+    Unreadable(io::Error),
+    #[error("/{SETTINGS} is invalid: {0}")]
+    Invalid(BoxError),
+    #[error("{}", path_error("read", .0, .1))]
+    HandedOver(PathBuf, io::Error),
+    #[error("no directory '{}': specify one, or run systemctl start etcd-backup", .0.display())]
+    NoDirectory(PathBuf),
+    #[error("{COMPRESS_VARIABLE} must be true or false, not '{0}'")]
+    Compression(String),
+    #[error("{name} must be a whole number, not '{value}'")]
+    Count { name: &'static str, value: String },
+    #[error("ETCD_BACKUP_KEEP_*: all are 0, nothing would be kept")]
+    NothingKept,
+}
 
 pub(super) struct BackupSettings {
     pub(super) directory: PathBuf,
@@ -41,41 +63,26 @@ pub(super) struct BackupSettings {
     pub(super) is_service: bool,
     pub(super) retention: Retention,
     pub(super) compresses: bool,
-    pub(super) etcdctl: PathBuf,
     /// The key that `etcd cluster` has given this host, also if it has no settings for backups.
     pub(super) cluster_key: Option<PathBuf>,
     /// Replace variables of the environment.
-    overrides: BTreeMap<String, String>,
+    pub(super) overrides: BTreeMap<String, String>,
 }
 
 impl BackupSettings {
-    pub(super) fn read(directory: Option<Vec<u8>>) -> Result<Self, Failure> {
-        let (is_service, state) = (directory.is_none(), variable("STATE_DIRECTORY", &[]));
-        let directory = directory
-            .filter(|it| !it.is_empty())
-            .map(OsString::from_vec);
-        let directory = PathBuf::from(
-            directory
-                .or(state.clone().map(OsString::from))
-                .unwrap_or_default(),
-        );
+    pub(super) fn read(directory: Option<PathBuf>) -> Result<Self, SettingsError> {
+        let is_service = directory.is_none();
+        let directory = directory.filter(|it| !it.as_os_str().is_empty());
+        let directory = directory.or_else(state_directory).unwrap_or_default();
         if !directory.is_dir() {
-            return Err(Failure::error(format!(
-                "no directory '{}': specify one, or run systemctl start etcd-backup",
-                directory.display()
-            )));
+            return Err(SettingsError::NoDirectory(directory));
         }
-        let private = variable("RUNTIME_DIRECTORY", &[]).or(state);
-        let private = private
-            .as_ref()
-            .and_then(|it| it.split(':').next())
-            .filter(|_| is_service)
-            .map(Path::new);
-        let overrides = match private {
-            Some(private) if private.join(CONNECTION).exists() => handed_over(private)?,
-            _ => configured()?,
+        let runtime = runtime_directory().filter(|_| is_service);
+        let overrides = match &runtime {
+            Some(runtime) if runtime.join(CONNECTION_FILE).exists() => handed_over(runtime)?,
+            _ => left_to_the_file()?,
         };
-        let copy = private.map(|it| it.join(names::ARCHIVE_KEY));
+        let copy = runtime.map(|it| it.join(names::ARCHIVE_KEY));
         let mut cluster_keys = copy
             .into_iter()
             .chain([PkiStore::below(&host_root()).path(names::ARCHIVE_KEY)]);
@@ -85,114 +92,136 @@ impl BackupSettings {
             retention: retention(&overrides)?,
             cluster_key: cluster_keys.find(|it| std::fs::File::open(it).is_ok()),
             compresses: compresses()?,
-            etcdctl: variable("ETCDCTL_COMMAND", &[])
-                .as_deref()
-                .unwrap_or("etcdctl")
-                .into(),
             overrides,
         })
     }
 
     pub(super) fn variable(&self, name: &str) -> Option<String> {
-        self.overrides
-            .get(name)
-            .cloned()
-            .or_else(|| variable(name, &[]))
+        let replaced = self.overrides.get(name).cloned();
+        replaced.or_else(|| variable(name, &[]))
     }
 
-    pub(super) fn command(&self, program: &Path) -> Command {
-        let mut command = Command::new(program);
-        // etcdctl warns about variables with its prefix that it does not know.
-        command.envs(&self.overrides).env_remove("ETCDCTL_COMMAND");
-        command
-    }
-
-    pub(super) fn cannot_run_etcdctl(&self, error: &io::Error) -> Failure {
-        let error = path_error("exec", &self.etcdctl, error);
-        Failure::error(format!("{error}: install etcdctl, or set ETCDCTL_COMMAND"))
+    /// The hours, days and weeks of the retention that are set. A default must not pass for a
+    /// setting, which may shorten an archive's retention.
+    pub(super) fn explicit_retention(&self) -> [Option<usize>; 3] {
+        let Retention { hours, days, weeks } = self.retention;
+        let [hourly, daily, weekly] = KEEP_VARIABLES.map(|name| self.variable(name));
+        [
+            hourly.and(Some(hours)),
+            daily.and(Some(days)),
+            weekly.and(Some(weeks)),
+        ]
     }
 }
 
-/// The variables of backup.conf that the environment leaves open. Neither the keys nor the
-/// connection are mixed from both.
-fn configured() -> Result<BTreeMap<String, String>, Failure> {
-    let variables = match backup_location::settings() {
+/// Where systemd lets a service keep its files.
+pub(super) fn state_directory() -> Option<PathBuf> {
+    variable("STATE_DIRECTORY", &[]).map(PathBuf::from)
+}
+
+/// A service's private directory in memory. A drop-in may have added further ones.
+pub(super) fn runtime_directory() -> Option<PathBuf> {
+    std::env::split_paths(&variable("RUNTIME_DIRECTORY", &[])?).next()
+}
+
+/// The assignments in this host's backup.conf, which need not exist.
+pub(crate) fn configured_variables() -> Result<Vec<(String, String)>, SettingsError> {
+    variables_in(&host_root().join(SETTINGS))
+}
+
+pub(super) fn variables_in(file: &Path) -> Result<Vec<(String, String)>, SettingsError> {
+    match std::fs::read(file) {
+        Ok(file) => etcd_config::variables(&file).map_err(|why| SettingsError::Invalid(why.into())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(SettingsError::Unreadable(error)),
+    }
+}
+
+/// Settings that are only taken together, either from the environment or from backup.conf.
+#[derive(PartialEq)]
+enum SettingGroup {
+    Keys,
+    Connection,
+    Count(&'static str),
+}
+
+impl SettingGroup {
+    fn of(name: &str) -> Option<Self> {
+        match name {
+            IDENTITY_VARIABLE | RECIPIENTS_VARIABLE => Some(Self::Keys),
+            "ETCDCTL_COMMAND" | "ETCDCTL_API" => None,
+            _ if name.starts_with(CONNECTION_PREFIX) => Some(Self::Connection),
+            _ => KEEP_VARIABLES
+                .into_iter()
+                .find(|it| *it == name)
+                .map(Self::Count),
+        }
+    }
+}
+
+/// The variables of backup.conf that the environment leaves open.
+fn left_to_the_file() -> Result<BTreeMap<String, String>, SettingsError> {
+    let variables = match configured_variables() {
         Err(why) if !nix::unistd::geteuid().is_root() => {
-            eprint(format_args!(
-                "etcd-backup: note: its keys and other settings do not apply, because {why}"
+            log::warn(format_args!(
+                "note: its keys and other settings do not apply, because {why}"
             ));
             Vec::new()
         }
-        read => read.map_err(Failure::error)?,
-    };
-    let group = |name: &str| match name {
-        IDENTITY_VARIABLE | RECIPIENTS_VARIABLE => Some("keys".to_owned()),
-        "ETCDCTL_COMMAND" | "ETCDCTL_API" => None,
-        _ if name.starts_with("ETCDCTL_") => Some("connection".to_owned()),
-        _ => name
-            .starts_with("ETCD_BACKUP_KEEP_")
-            .then(|| name.to_owned()),
+        read => read?,
     };
     let own = std::env::vars_os().filter(|(_, value)| !value.is_empty());
-    let own: Vec<_> = own.filter_map(|(name, _)| group(name.to_str()?)).collect();
+    let own = Vec::from_iter(own.filter_map(|(name, _)| SettingGroup::of(name.to_str()?)));
     let mut variables = BTreeMap::from_iter(variables);
     variables.retain(|name, value| {
-        !value.is_empty() && group(name).is_some_and(|it| !own.contains(&it))
+        !value.is_empty() && SettingGroup::of(name).is_some_and(|it| !own.contains(&it))
     });
     Ok(variables)
 }
 
-/// Copies of keys that only root can read, and the connection to this machine's member.
-fn handed_over(private: &Path) -> Result<BTreeMap<String, String>, Failure> {
+/// Copies of keys that only root can read, and the connection to this host's member.
+fn handed_over(runtime: &Path) -> Result<BTreeMap<String, String>, SettingsError> {
     let copied = KEY_VARIABLES
         .into_iter()
-        .filter(|name| private.join(name).is_file());
-    let copies = copied.map(|name| (name.to_owned(), private.join(name).display().to_string()));
-    let path = private.join(CONNECTION);
-    let connection = match std::fs::read_to_string(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        read => read.map_err(|error| Failure::error(path_error("read", &path, &error)))?,
-    };
+        .filter(|name| runtime.join(name).is_file());
+    let copies = copied.map(|name| (name.to_owned(), runtime.join(name).display().to_string()));
+    let path = runtime.join(CONNECTION_FILE);
+    let connection = std::fs::read_to_string(&path);
+    let connection = connection.map_err(|error| SettingsError::HandedOver(path, error))?;
     let connection = connection.lines().filter_map(|line| line.split_once('='));
     Ok(copies
         .chain(connection.map(|(name, value)| (name.to_owned(), value.to_owned())))
         .collect())
 }
 
-fn compresses() -> Result<bool, Failure> {
-    variable(COMPRESS_VARIABLE, &[]).map_or(Ok(false), |text| {
-        text.parse().map_err(|_| {
-            Failure::error(format!(
-                "{COMPRESS_VARIABLE} must be true or false, not '{text}'"
-            ))
-        })
+fn compresses() -> Result<bool, SettingsError> {
+    variable(COMPRESS_VARIABLE, &[]).map_or(Ok(false), |value| {
+        value.parse().map_err(|_| SettingsError::Compression(value))
     })
 }
 
-fn retention(configured: &BTreeMap<String, String>) -> Result<Retention, Failure> {
-    let count = |name: &str, default: usize| {
-        let parse = |text: &String| {
-            text.parse::<usize>()
-                .map_err(|_| Failure::error(format!("{name} must be a whole number, not '{text}'")))
+fn retention(configured: &BTreeMap<String, String>) -> Result<Retention, SettingsError> {
+    let count = |name: &'static str, default: usize| {
+        let parse = |value: String| {
+            let count = value.parse::<usize>();
+            count.map_err(|_| SettingsError::Count { name, value })
         };
         match (variable(name, &[]), configured.get(name)) {
-            (Some(own), _) => parse(&own),
-            // Earlier releases applied the default to a cron job's directory, so a shorter setting
-            // would delete its snapshots.
-            (None, Some(configured)) => Ok(parse(configured)?.max(default)),
+            (Some(own), _) => parse(own),
+            // A short retention that is meant for the service must not delete the snapshots that a
+            // cron job has collected in its own directory.
+            (None, Some(configured)) => Ok(parse(configured.clone())?.max(default)),
             (None, None) => Ok(default),
         }
     };
-    let [hourly, daily, weekly] = KEEP_VARIABLES.map(|(name, _)| name);
+    let [hourly, daily, weekly] = KEEP_VARIABLES;
     let retention = Retention {
         hours: count(hourly, Retention::DEFAULT.hours)?,
         days: count(daily, Retention::DEFAULT.days)?,
         weeks: count(weekly, Retention::DEFAULT.weeks)?,
     };
     if [retention.hours, retention.days, retention.weeks] == [0; 3] {
-        return Err(Failure::error(
-            "ETCD_BACKUP_KEEP_*: all are 0, nothing would be kept",
-        ));
+        return Err(SettingsError::NothingKept);
     }
     Ok(retention)
 }

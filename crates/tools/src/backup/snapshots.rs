@@ -6,87 +6,252 @@
 //! and must not lose the snapshot of that hour.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc;
 use std::time::Duration;
 
 use jiff::{Timestamp, ZonedDateTime};
 
+use super::details::public_location;
+use super::download::download_with;
+use super::error::{BackupError, failed};
+use super::log;
+use super::member_disk::shared_disk;
+use super::members::{BackupSources, connect};
+use super::prune::prune;
 use super::settings::BackupSettings;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, keys_in_name};
-use crate::member_disk::shared_disk;
-use crate::print::{eprint, say};
+use crate::global::Spec;
 use crate::scratch::{private_scratch, remove_on_signal};
-use crate::utl::prune::prune;
-use crate::utl::status::verified_status;
-use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, require_headroom};
+use etcd_archive::storage::ScratchDirectory;
+use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, PathError, require_headroom};
 use etcd_base::disk::parent_of;
-use etcd_base::go::path_error;
-use etcd_base::types::ClusterId;
+use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_cli::exit::Failure;
-use etcd_core::auth::ENCRYPTION_ROLE;
+use etcd_client::log::Logger;
 use etcd_platform::systemd::Notifier;
 
-/// The exit status if the snapshot is saved, but has a lower revision than the previous one.
-const REVISION_DECREASED: u8 = 3;
 /// systemd touches it whenever the timer elapses. `TRIGGER_UNIT` needs systemd 252, and is
 /// documented as unreliable.
 const TIMER_STAMP: &str = "/var/lib/systemd/timers/stamp-etcd-backup.timer";
-/// Without a quorum, `etcdctl role list` waits for ever.
-const ROLE_LIST_MAX: Duration = Duration::from_secs(10);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 const PLAIN: &str = ".db";
 const ENCRYPTED: &str = ".db.age";
 
-pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failure> {
-    let directory = &settings.directory;
-    // The timer's run and etcd-backup-now.service take turns.
-    let lock = || File::open(directory).and_then(|file| file.lock().map(|()| file));
-    let _lock = settings
-        .is_service
-        .then(lock)
-        .transpose()
-        .map_err(failed("lock", directory))?;
-    let exclusive = RunLock::take(directory)?;
-    remove_on_signal(std::slice::from_ref(&exclusive.path))?;
-    let follows_timer = settings.is_service && !is_once;
-    let is_manual =
-        is_once || io::stdin().is_terminal() || follows_timer && !take_timer_event(settings)?;
-    let (path, revision) = save(settings, is_manual, is_once).map_err(|failure| {
-        let message = failure.message.unwrap_or_default();
-        Failure::new(
-            failure.code,
-            format!("{message}; no older snapshot was removed"),
-        )
-    })?;
-    // A script that restores the latest `*.db` would take an outdated one.
-    let is_encrypted = path.to_string_lossy().ends_with(ENCRYPTED);
-    let plaintext = plaintext_snapshot(directory)?.filter(|_| is_encrypted && !is_once);
-    let summary = if is_manual {
-        // The timer may have elapsed meanwhile, and systemd then started nothing.
-        if follows_timer {
-            take_timer_event(settings)?;
+/// Verifies every page of a snapshot file, as `etcdutl snapshot status` does, and returns its
+/// revision.
+pub(crate) type SnapshotCheck = fn(&Path) -> Result<i64, Failure>;
+
+pub(super) struct SnapshotRun<'a> {
+    pub(super) settings: &'a BackupSettings,
+    pub(super) sources: &'a BackupSources,
+    pub(super) check: SnapshotCheck,
+    /// The snapshot is outside of the periodic series, as that of `etcd-backup-now.service`.
+    pub(super) is_once: bool,
+}
+
+impl SnapshotRun<'_> {
+    pub(super) async fn run(&self) -> Result<(), BackupError> {
+        let settings = self.settings;
+        let directory = &settings.directory;
+        // The timer's run and etcd-backup-now.service take turns.
+        let lock = || File::open(directory).and_then(|file| file.lock().map(|()| file));
+        let lock = settings.is_service.then(lock).transpose();
+        let _lock = lock.map_err(failed("lock", directory))?;
+        let exclusive = RunLock::take(directory)?;
+        remove_on_signal(std::slice::from_ref(&exclusive.path))?;
+        let follows_timer = settings.is_service && !self.is_once;
+        let is_manual = self.is_once
+            || io::stdin().is_terminal()
+            || follows_timer && !take_timer_event(settings)?;
+        let saved = self.save(is_manual).await;
+        let (path, revision) = saved.map_err(|error| BackupError::NothingRemoved(error.into()))?;
+        // A script that restores the latest `*.db` would take an outdated one.
+        let is_encrypted = path.to_string_lossy().ends_with(ENCRYPTED);
+        let plaintext = plaintext_snapshot(directory)?.filter(|_| is_encrypted && !self.is_once);
+        let summary = if is_manual {
+            // The timer may have elapsed meanwhile, and systemd then started nothing.
+            if follows_timer {
+                take_timer_event(settings)?;
+            }
+            "started manually, so it is kept until you remove it".to_owned()
+        } else {
+            prune(&path, settings.retention)?
+        };
+        let path = path.display();
+        writeln!(io::stdout(), "saved {path}: revision {revision}; {summary}")?;
+        if let Some(name) = plaintext {
+            let directory = directory.clone();
+            return Err(BackupError::PlaintextRemains { directory, name });
         }
-        "started manually, so it is kept until you remove it".to_owned()
-    } else {
-        prune(&path, settings.retention)?
-    };
-    say(format_args!(
-        "saved {}: revision {revision}; {summary}",
-        path.display()
-    ))?;
-    if let Some(name) = plaintext {
-        return Err(Failure::error(format!(
-            "{} has {name}, but encryption is enabled: move the unencrypted snapshots away",
-            directory.display()
-        )));
+        Notifier::default().ready();
+        Ok(())
     }
-    Notifier::default().ready();
-    Ok(())
+
+    /// Returns the new file and its revision.
+    async fn save(&self, is_kept: bool) -> Result<(PathBuf, i64), BackupError> {
+        let directory = &self.settings.directory;
+        let encryption = self.choose_encryption().await?;
+        let keys = encryption.as_ref().map(Encryption::keys);
+        let previous = previous(directory, keys.is_some())?;
+
+        let files = UnverifiedFiles::new(directory)?;
+        let [plain, _, encrypted] = &files.0;
+        let scratch = keys.map_or(Ok(None), |_| self.plaintext_scratch())?;
+        let plain = &scratch
+            .as_ref()
+            .map_or(plain.clone(), |it| it.path().join("snapshot.db"));
+        self.download(plain).await?;
+        let revision = (self.check)(plain).map_err(BackupError::Damaged)?;
+        let (finished, ending) = match &encryption {
+            Some(encryption) => {
+                require_space(directory, plain.metadata()?.len())?;
+                encryption.encrypt_file(plain, encrypted)?;
+                (encrypted, format!("-{}{ENCRYPTED}", encryption.keys()))
+            }
+            None => (plain, PLAIN.to_owned()),
+        };
+        File::open(finished)
+            .and_then(|it| it.sync_all())
+            .map_err(failed("fsync", finished))?;
+        let kept = if is_kept { "-kept" } else { "" };
+        let prefix = name_prefix(previous.as_deref());
+        let saved = format!("{prefix}-rev{revision}{kept}{ending}");
+        let path = directory.join(&saved);
+        rename_durably(finished, &path)?;
+        drop(files);
+
+        // A single snapshot is no periodic backup, whose absence would be an alarm two hours later.
+        if !is_kept && let Err(error) = self.report(keys).await {
+            log::warn(format_args!(
+                "note: the snapshot is saved, but its age was not reported to the members (upstream etcd does not export it): {error}"
+            ));
+        }
+        if let Some(previous) = previous
+            && let Some(higher) = kept_name_if_higher(&previous, revision)
+        {
+            rename_durably(&directory.join(previous), &directory.join(&higher))?;
+            return Err(BackupError::RevisionDecreased { saved, higher });
+        }
+        Ok((path, revision))
+    }
+
+    /// Where a snapshot waits for its encryption, because a share must never see the plaintext.
+    /// `None`: in the service's state directory, which is private; /var/tmp may be too small.
+    fn plaintext_scratch(&self) -> Result<Option<ScratchDirectory>, BackupError> {
+        let default = (!self.settings.is_service).then(|| "/var/tmp".to_owned());
+        let parent = self.settings.variable("TMPDIR").or(default);
+        let scratch = parent.map(|parent| private_scratch(parent.as_ref()));
+        scratch.transpose().map_err(BackupError::NoScratch)
+    }
+
+    /// From the first endpoint that delivers a snapshot.
+    async fn download(&self, to: &Path) -> Result<(), BackupError> {
+        let directory = parent_of(to);
+        let mut last_error = None;
+        for member in &self.sources.each {
+            last_error.iter().for_each(log::warn);
+            // A download must not take the member's last free space.
+            let downloaded = tokio::select! {
+                downloaded = self.download_from(member, to) => downloaded,
+                Err(error) = watch_space(directory) => return Err(error),
+            };
+            require_space(directory, 0)?;
+            match downloaded {
+                Ok(()) => return Ok(()),
+                Err(error) => last_error = Some(error),
+            }
+        }
+        let error = last_error.unwrap_or(etcd_client::Error::NoEndpoints.into());
+        Err(BackupError::NoSnapshot(error.into()))
+    }
+
+    async fn download_from(&self, member: &Spec, to: &Path) -> Result<(), BackupError> {
+        let client = connect(member, Logger::client("client")).await?;
+        download_with(&client, self.sources.download_deadline(), to, |_| Ok(())).await?;
+        if self.sources.is_drill(&client).await {
+            return Err(BackupError::Drill);
+        }
+        Ok(())
+    }
+
+    /// The configured keys or, without any, the cluster's.
+    async fn choose_encryption(&self) -> Result<Option<Encryption>, BackupError> {
+        let mut identity = self.settings.variable(IDENTITY_VARIABLE);
+        let recipients = self.settings.variable(RECIPIENTS_VARIABLE);
+        if identity.is_none() && recipients.is_none() {
+            identity = self.cluster_key().await?.map(|it| it.display().to_string());
+        }
+        Ok(encryption(identity, recipients)?)
+    }
+
+    /// The key from `etcd cluster`, unless the cluster is known to allow plaintext. Members cannot
+    /// tell this service from `etcdctl snapshot save`, so it enforces their requirement itself.
+    async fn cluster_key(&self) -> Result<Option<&PathBuf>, BackupError> {
+        let is_required = self.sources.is_encryption_required().await;
+        let directory = self.settings.directory.clone();
+        let names = snapshot_names(&directory)?;
+        // A periodic run continues what the directory has, but never with another key.
+        let latest = latest_in_series(&names).cloned();
+        let default = self.is_once || latest.is_none();
+        let encrypts = latest.as_ref().is_some_and(|it| it.ends_with(ENCRYPTED))
+            || is_required.as_ref().copied().unwrap_or(default);
+        let Some(key) = self.settings.cluster_key.as_ref().filter(|_| encrypts) else {
+            match is_required {
+                Ok(true) => return Err(BackupError::EncryptionRequired),
+                Ok(false) => {}
+                // Without a quorum, the snapshot matters more than the rule.
+                Err(error) => log::warn(format_args!(
+                    "note: the roles cannot be listed, so it is unknown whether the cluster requires encryption: {error}"
+                )),
+            }
+            return Ok(None);
+        };
+        if let Some(name) = latest.filter(|_| !self.is_once)
+            && IdentityFile::read(key)
+                .is_ok_and(|it| !Keyring::from(it).can_read(keys_in_name(name.as_ref())))
+        {
+            return Err(BackupError::OtherKey { directory, name });
+        }
+        Ok(Some(key))
+    }
+
+    /// Tells the members about a snapshot that has just been verified.
+    async fn report(&self, keys: Option<KeySet>) -> Result<(), BackupError> {
+        let directory = &self.settings.directory;
+        let has_verified_key = |keys: KeySet| {
+            let mut recovery_keys = keys.recovery_keys().iter();
+            recovery_keys.any(|key| directory.join(key.verification_record()).exists())
+        };
+        let host_name = nix::unistd::gethostname().map_err(io::Error::from)?;
+        let report = ReportRequest {
+            archiver: host_name.to_string_lossy().into_owned(),
+            snapshot_age_milliseconds: Some(0),
+            details: Some(BackupDetails {
+                location: public_location(&directory.to_string_lossy()),
+                is_encrypted: keys.is_some(),
+                verification_age_milliseconds: Some(0),
+                ..BackupDetails::default()
+            }),
+            is_snapshot_only: true,
+            is_recovery_key_unverified: keys.is_some_and(|keys| !has_verified_key(keys)),
+            ..ReportRequest::default()
+        };
+        self.sources.report(report).await
+    }
+}
+
+/// Fails if so many more bytes in a directory would leave too little of the disk to the member.
+fn require_space(directory: &Path, bytes: u64) -> Result<(), BackupError> {
+    Ok(require_headroom(shared_disk(directory), bytes)?)
+}
+
+async fn watch_space(directory: &Path) -> Result<(), BackupError> {
+    loop {
+        tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+        require_space(directory, 0)?;
+    }
 }
 
 /// Keeps a second run from replacing the files of this one. It is a file, because a cron job may
@@ -98,7 +263,7 @@ struct RunLock {
 
 impl RunLock {
     /// Does not wait, so that a run that hangs is noticed.
-    fn take(directory: &Path) -> Result<Self, Failure> {
+    fn take(directory: &Path) -> Result<Self, BackupError> {
         let path = directory.join(".unverified.lock");
         let mut options = File::options();
         options
@@ -115,10 +280,7 @@ impl RunLock {
         // that of a run that just ended.
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || file.metadata()?.nlink() == 0
         {
-            return Err(Failure::error(format!(
-                "another backup to {} is running: wait for it, or stop it if it hangs",
-                directory.display()
-            )));
+            return Err(BackupError::Busy(directory.to_owned()));
         }
         Ok(Self { path, _file: file })
     }
@@ -130,19 +292,15 @@ impl Drop for RunLock {
     }
 }
 
-fn failed(operation: &'static str, path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::error(path_error(operation, path, &error))
-}
-
 /// Whether the timer has elapsed since the last call. The first call cannot tell, and says no.
-fn take_timer_event(settings: &BackupSettings) -> Result<bool, Failure> {
+fn take_timer_event(settings: &BackupSettings) -> Result<bool, BackupError> {
     let stamp = settings.variable("ETCD_BACKUP_TIMER_STAMP");
     let modified =
         fs::metadata(stamp.as_deref().unwrap_or(TIMER_STAMP)).and_then(|it| it.modified());
     let modified = modified
         .ok()
         .and_then(|it| ZonedDateTime::try_from(it).ok());
-    // As `stat -c %y` prints it, with which earlier releases compare the file.
+    // The file outlives an upgrade or a rollback, so its format is fixed: that of `stat -c %y`.
     let now = modified
         .map(|it| it.strftime("%F %T%.9f %z").to_string())
         .unwrap_or_default();
@@ -152,93 +310,10 @@ fn take_timer_event(settings: &BackupSettings) -> Result<bool, Failure> {
     Ok(!before.trim().is_empty() && !now.is_empty() && before.trim() != now)
 }
 
-/// Returns the new file and its revision.
-fn save(
-    settings: &BackupSettings,
-    is_kept: bool,
-    is_once: bool,
-) -> Result<(PathBuf, i64), Failure> {
-    let directory = &settings.directory;
-    let encryption = choose_encryption(settings, is_once)?;
-    let keys = encryption.as_ref().map(Encryption::keys);
-    let previous = previous(directory, keys.is_some())?;
-
-    let files = UnverifiedFiles::new(directory)?;
-    let [plain, _, encrypted] = &files.0;
-    // A share must never see the plaintext. The service's state directory is private, and /var/tmp
-    // may be too small for it.
-    let temporary = settings
-        .variable("TMPDIR")
-        .or_else(|| (!settings.is_service).then(|| "/var/tmp".to_owned()));
-    let scratch = temporary
-        .filter(|_| keys.is_some())
-        .map(|it| private_scratch(it.as_ref()));
-    let scratch = scratch.transpose().map_err(|it| {
-        Failure::error(format!(
-            "{}: set TMPDIR to a private directory with room for the snapshot",
-            it.message.unwrap_or_default()
-        ))
-    })?;
-    let plain = &scratch
-        .as_ref()
-        .map_or(plain.clone(), |it| it.path().join("snapshot.db"));
-    download(settings, plain)?;
-    let status = verified_status(plain).map_err(|it| {
-        Failure::error(format!(
-            "the new snapshot is damaged: {}",
-            it.message.unwrap_or_default()
-        ))
-    });
-    let revision = status?.revision;
-    let (finished, ending) = match &encryption {
-        Some(encryption) => {
-            require_headroom(shared_disk(directory), plain.metadata()?.len())
-                .map_err(Failure::error)?;
-            encryption
-                .encrypt_file(plain, encrypted)
-                .map_err(Failure::error)?;
-            (encrypted, format!("-{}{ENCRYPTED}", encryption.keys()))
-        }
-        None => (plain, PLAIN.to_owned()),
-    };
-    File::open(finished)
-        .and_then(|it| it.sync_all())
-        .map_err(failed("fsync", finished))?;
-    let kept = if is_kept { "-kept" } else { "" };
-    let name = format!(
-        "{}-rev{revision}{kept}{ending}",
-        name_prefix(previous.as_deref())
-    );
-    let path = directory.join(&name);
-    rename_durably(finished, &path, directory)?;
-    drop(files);
-
-    // A single snapshot is no periodic backup, whose absence would be an alarm two hours later.
-    if !is_kept {
-        report(settings, keys);
-    }
-    if let Some(previous) = previous
-        && let Some(higher) = kept_name_if_higher(&previous, revision)
-    {
-        rename_durably(
-            &directory.join(previous),
-            &directory.join(&higher),
-            directory,
-        )?;
-        return Err(Failure::new(
-            REVISION_DECREASED,
-            format!(
-                "saved {name}, but {higher} has a higher revision: data may have been lost, or the endpoint is wrong. This is \
-                 expected after a restore, and rotation resumes at the next run. {higher} is kept until you remove it"
-            ),
-        ));
-    }
-    Ok((path, revision))
-}
-
 /// The names of the snapshots in a directory, oldest first.
-fn snapshot_names(directory: &Path) -> Result<Vec<String>, Failure> {
-    let (unreadable, mut names) = (failed("open", directory), Vec::<String>::new());
+fn snapshot_names(directory: &Path) -> Result<Vec<String>, BackupError> {
+    let unreadable = failed("open", directory);
+    let mut names = Vec::new();
     for entry in directory.read_dir().map_err(&unreadable)? {
         let entry = entry.map_err(&unreadable)?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -253,7 +328,7 @@ fn snapshot_names(directory: &Path) -> Result<Vec<String>, Failure> {
     Ok(names)
 }
 
-fn plaintext_snapshot(directory: &Path) -> Result<Option<String>, Failure> {
+fn plaintext_snapshot(directory: &Path) -> Result<Option<String>, BackupError> {
     Ok(snapshot_names(directory)?
         .into_iter()
         .rfind(|it| it.ends_with(PLAIN)))
@@ -272,22 +347,20 @@ fn latest_in_series(names: &[String]) -> Option<&String> {
 }
 
 /// The name of the latest snapshot. Fails if plaintext would follow encrypted ones.
-fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Failure> {
+fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, BackupError> {
     let names = snapshot_names(directory)?;
     if let Some(name) =
         latest_in_series(&names).filter(|it| !is_encrypting && it.ends_with(ENCRYPTED))
     {
-        return Err(Failure::error(format!(
-            "{} has {name}, but no key is configured: set ETCD_BACKUP_IDENTITY_FILE, or move the encrypted snapshots away",
-            directory.display()
-        )));
+        return Err(BackupError::NoKey {
+            directory: directory.to_owned(),
+            name: name.clone(),
+        });
     }
     // A name from a clock that was ahead would stay the latest, and every new snapshot would be
     // compared with it.
-    let (now, own) = (
-        current_prefix(),
-        if is_encrypting { ENCRYPTED } else { PLAIN },
-    );
+    let now = current_prefix();
+    let own = if is_encrypting { ENCRYPTED } else { PLAIN };
     Ok(names
         .into_iter()
         .rfind(|it| it.ends_with(own) && (*it < now || it.starts_with(&now))))
@@ -315,7 +388,8 @@ fn kept_name_if_higher(name: &str, revision: i64) -> Option<String> {
     (number.parse::<i64>().ok()? > revision).then(|| format!("{prefix}Z-rev{number}-kept{ending}"))
 }
 
-fn rename_durably(from: &Path, to: &Path, directory: &Path) -> Result<(), Failure> {
+fn rename_durably(from: &Path, to: &Path) -> Result<(), PathError> {
+    let directory = parent_of(to);
     fs::rename(from, to).map_err(failed("rename", from))?;
     File::open(directory)
         .and_then(|it| it.sync_all())
@@ -345,184 +419,6 @@ impl UnverifiedFiles {
 impl Drop for UnverifiedFiles {
     fn drop(&mut self) {
         self.remove();
-    }
-}
-
-fn etcdctl(settings: &BackupSettings, subcommand: [&str; 2]) -> Command {
-    let mut command = settings.command(&settings.etcdctl);
-    // A proxy in the settings is for the object store.
-    command.env_remove("HTTPS_PROXY").env_remove("https_proxy");
-    command.args(subcommand).stdout(Stdio::null());
-    command
-}
-
-/// From the first endpoint that delivers a snapshot.
-fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
-    let list = settings.variable(ENDPOINTS);
-    let endpoints = match &list {
-        // An empty item would mean the default endpoint, which may be another cluster.
-        Some(list) => list
-            .split(',')
-            .filter(|it| !it.is_empty())
-            .map(Some)
-            .collect(),
-        None => vec![None],
-    };
-    for endpoint in endpoints {
-        let child = etcdctl(settings, ["snapshot", "save"])
-            .arg(to)
-            .envs(endpoint.map(|it| (ENDPOINTS, it)))
-            .spawn();
-        let child = child.map_err(|error| settings.cannot_run_etcdctl(&error))?;
-        if wait_with_headroom(child, parent_of(to))?.success() {
-            if !is_drill(settings, endpoint) {
-                return Ok(());
-            }
-            eprint(
-                "etcd-backup: this member is in a drill, whose data must not be backed up: run etcd cluster end-drill on its host",
-            );
-        }
-    }
-    Err(Failure::error(
-        "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf). If it \
-         cannot open a file, put that in /etc/etcd/pki with the group etcd and the mode 0640. If the cluster rejects its user, backups need a user with the root role: set ETCDCTL_USER=NAME:PASSWORD there, or ETCDCTL_CERT \
-         and ETCDCTL_KEY to a certificate whose common name is that user's",
-    ))
-}
-
-/// A snapshot file does not name its cluster. A member that does not say may be production without
-/// a quorum.
-fn is_drill(settings: &BackupSettings, endpoint: Option<&str>) -> bool {
-    let output = etcdctl(settings, ["endpoint", "status"])
-        .envs(endpoint.map(|endpoint| (ENDPOINTS, endpoint)))
-        .env("ETCDCTL_WRITE_OUT", "json")
-        .env_remove("ETCDCTL_HEX")
-        .stdout(Stdio::piped())
-        .output();
-    let statuses = output
-        .ok()
-        .and_then(|output| serde_json::from_slice::<serde_json::Value>(&output.stdout).ok());
-    let cluster_id =
-        statuses.and_then(|statuses| statuses[0]["Status"]["header"]["cluster_id"].as_u64());
-    cluster_id.is_some_and(|id| ClusterId(id).is_drill())
-}
-
-/// Kills a download that takes the member's last free space.
-fn wait_with_headroom(mut child: Child, directory: &Path) -> Result<ExitStatus, Failure> {
-    loop {
-        let status = child.try_wait()?;
-        if let Err(error) = require_headroom(shared_disk(directory), 0) {
-            child.kill()?;
-            child.wait()?;
-            return Err(Failure::error(error));
-        }
-        match status {
-            Some(status) => return Ok(status),
-            None => std::thread::sleep(SPACE_CHECK_INTERVAL),
-        }
-    }
-}
-
-/// The configured keys or, unless the cluster is known to allow plaintext, the cluster's. Members
-/// cannot tell this service from `etcdctl snapshot save`, so it enforces their requirement itself.
-fn choose_encryption(
-    settings: &BackupSettings,
-    is_once: bool,
-) -> Result<Option<Encryption>, Failure> {
-    let [mut identity, recipients] =
-        [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE].map(|it| settings.variable(it));
-    if identity.is_none() && recipients.is_none() {
-        let (is_required, names) = (
-            is_encryption_required(settings),
-            snapshot_names(&settings.directory)?,
-        );
-        // A periodic run continues what the directory has, but never with another key.
-        let latest = latest_in_series(&names);
-        let encrypts = latest.is_some_and(|it| it.ends_with(ENCRYPTED))
-            || is_required.unwrap_or(is_once || latest.is_none());
-        let key = settings.cluster_key.as_ref().filter(|_| encrypts);
-        if let (Some(key), Some(name), false) = (key, latest, is_once)
-            && IdentityFile::read(key)
-                .is_ok_and(|it| !Keyring::from(it).can_read(keys_in_name(name.as_ref())))
-        {
-            return Err(Failure::error(format!(
-                "{} has {name}, which is not encrypted with this cluster's key: set {IDENTITY_VARIABLE} to its key, or move the encrypted snapshots away",
-                settings.directory.display()
-            )));
-        }
-        identity = key.map(|it| it.display().to_string());
-        match (is_required, &identity) {
-            (Some(true), None) => {
-                return Err(Failure::error(format!(
-                    "this cluster requires encrypted backups: set {IDENTITY_VARIABLE} in /etc/etcd/backup.conf, or run etcdctl role \
-                     delete {ENCRYPTION_ROLE}"
-                )));
-            }
-            // Without a quorum, the snapshot matters more than the rule.
-            (None, None) => eprint(
-                "etcd-backup: note: etcdctl role list failed, so it is unknown whether the cluster requires encryption",
-            ),
-            _ => {}
-        }
-    }
-    encryption(identity, recipients).map_err(Failure::error)
-}
-
-/// `None`: the cluster does not say in time.
-pub(super) fn is_encryption_required(settings: &BackupSettings) -> Option<bool> {
-    let mut command = etcdctl(settings, ["role", "list"]);
-    let mut child = command
-        .env("ETCDCTL_WRITE_OUT", "simple")
-        .stdout(Stdio::piped())
-        .spawn()
-        .ok()?;
-    let (mut stdout, (sender, output)) = (child.stdout.take()?, mpsc::channel());
-    std::thread::Builder::new()
-        .spawn(move || {
-            let mut roles = Vec::new();
-            sender.send(stdout.read_to_end(&mut roles).map(|_| roles))
-        })
-        .ok()?;
-    let roles = output.recv_timeout(ROLE_LIST_MAX).ok().and_then(Result::ok);
-    if roles.is_none() {
-        let _ = child.kill();
-    }
-    let roles = child.wait().ok().filter(ExitStatus::success).and(roles)?;
-    Some(
-        String::from_utf8_lossy(&roles)
-            .lines()
-            .any(|role| role == ENCRYPTION_ROLE),
-    )
-}
-
-fn report(settings: &BackupSettings, keys: Option<KeySet>) {
-    let directory = &settings.directory;
-    let is_unverified = keys.is_some_and(|keys| {
-        let mut records = keys
-            .recovery_keys()
-            .iter()
-            .map(|it| it.verification_record());
-        !records.any(|name| directory.join(name).exists())
-    });
-    let send = |has_details: bool| {
-        let mut command = etcdctl(settings, ["snapshot", "report"]);
-        command.arg("--snapshot-age=0s");
-        command.args(is_unverified.then_some("--recovery-key-unverified"));
-        if has_details {
-            command
-                .arg("--location")
-                .arg(directory)
-                .args(keys.map(|_| "--encrypted"));
-            command.stderr(Stdio::null());
-        }
-        command.status().is_ok_and(|status| status.success())
-    };
-    // The client's package may be of an earlier release.
-    if !send(true) && !send(false) {
-        eprint(
-            "etcd-backup: note: the snapshot is saved, but its age was not reported to the members (upstream etcd and earlier \
-             releases do not export it)",
-        );
     }
 }
 

@@ -4,7 +4,7 @@
 use tonic::Code;
 
 use crate::GlobalFlags;
-use crate::backup_details::public_location;
+use crate::backup::public_location;
 use crate::print;
 use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_cli::exit::Failure;
@@ -111,8 +111,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             code: Code::Unimplemented,
             ..
         }) => Err(Failure::error(
-            "this server does not accept backup reports: it is upstream etcd, a gRPC proxy or an older release. \
-             Pass the endpoint of an upgraded member",
+            "this server does not accept backup reports: it is upstream etcd or a gRPC proxy. \
+             Pass the endpoint of a member that runs this server",
         )),
         Err(error) => Err(error.into()),
     }

@@ -22,9 +22,8 @@ pub(super) static COMMAND: Command = Command {
         &LIST,
         &crate::utl::verify::COMMAND,
         &crate::utl::retention::COMMAND,
-        &crate::utl::backup_service::COMMAND,
-        &crate::utl::prune::COMMAND,
-        &crate::utl::encrypt::COMMAND,
+        &crate::utl::backup_service::RUN,
+        &crate::utl::backup_service::SETUP,
     ],
     beyond: true,
     ..Command::NEW

@@ -1,15 +1,12 @@
 //! Which archive a command reads: that of `--from`, or the one that this host writes.
 
-use std::io::ErrorKind;
-
 use crate::archive_keys::{ReaderKeys, variable};
+use crate::backup::{LOCATION_VARIABLE, SETTINGS, SettingsError, configured_variables};
 use crate::recovery_flags::open_location;
 use etcd_archive::Archive;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 
-pub(super) const LOCATION_VARIABLE: &str = "ETCD_BACKUP_TO";
-const SETTINGS: &str = "etc/etcd/backup.conf";
 const STORE_PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
 
 pub(super) const FROM: Flag = Flag::text(
@@ -17,6 +14,15 @@ pub(super) const FROM: Flag = Flag::text(
     "archive location: a directory, s3://bucket/directory, gs://… or az://… (default: ETCD_BACKUP_TO, also in /etc/etcd/backup.conf)",
 )
 .beyond();
+
+/// Why a command without `--from` has no archive.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoLocation {
+    #[error("required flag(s) \"from\" not set, and {0}")]
+    Settings(#[from] SettingsError),
+    #[error("required flag(s) \"from\" not set, and /{SETTINGS} has no {LOCATION_VARIABLE}")]
+    NotConfigured,
+}
 
 pub(super) struct BackupLocation {
     pub(super) location: String,
@@ -31,24 +37,21 @@ impl BackupLocation {
         if given.is_none() {
             invocation.takes(0..=0, "pass the location with --from")?;
         }
-        Self::at(given)
+        Self::at(given).map_err(Failure::error)
     }
 
-    fn at(given: Option<String>) -> Result<Self, Failure> {
+    fn at(given: Option<String>) -> Result<Self, NoLocation> {
         let Some(location) = given.or_else(|| variable(LOCATION_VARIABLE, &[])) else {
-            let missing =
-                |why| Failure::error(format!("required flag(s) \"from\" not set, and {why}"));
-            let variables = settings().map_err(missing)?;
+            let variables = configured_variables()?;
             let location = variable(LOCATION_VARIABLE, &variables);
-            let location = location
-                .ok_or_else(|| missing(format!("/{SETTINGS} has no {LOCATION_VARIABLE}")))?;
+            let location = location.ok_or(NoLocation::NotConfigured)?;
             return Ok(Self {
                 location,
                 variables,
             });
         };
         // Whoever names a location need not be able to read the settings.
-        let mut variables = settings().unwrap_or_default();
+        let mut variables = configured_variables().unwrap_or_default();
         let configured = variables
             .iter()
             .rfind(|(name, _)| name == LOCATION_VARIABLE);
@@ -71,9 +74,9 @@ impl BackupLocation {
 
     /// Like [`Self::of`], but `--from` stands alone: scripts rely on that to read an archive with
     /// other credentials or keys than those in this host's settings.
-    pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, String> {
+    pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, NoLocation> {
         if !invocation.flags.is_given("from") {
-            return Self::at(None).map_err(|failure| failure.message.unwrap_or_default());
+            return Self::at(None);
         }
         Ok(Self {
             location: invocation.flags.text("from"),
@@ -83,17 +86,5 @@ impl BackupLocation {
 
     pub(super) async fn open(&self, keys: &ReaderKeys) -> Result<Archive, Failure> {
         open_location(&self.location, &self.variables, keys).await
-    }
-}
-
-pub(super) fn settings() -> Result<Vec<(String, String)>, String> {
-    match std::fs::read(etcd_config::host_root().join(SETTINGS)) {
-        Ok(file) => {
-            etcd_config::variables(&file).map_err(|why| format!("/{SETTINGS} is invalid: {why}"))
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(format!(
-            "/{SETTINGS} cannot be read ({error}): run this command as root"
-        )),
     }
 }

@@ -51,7 +51,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     let archive = from.open(&ReaderKeys::for_listing(&from.variables)).await?;
     let records = &archive.catalog.retention;
     let policy = policy_of(records).ok_or_else(|| {
-        Failure::error("this location has no retention records: check the path, or upgrade its archivers, which then record their settings")
+        Failure::error("this location has no retention records: check the path, or start an archiver, which then records its settings")
     })?;
     say(format_args!("The archive keeps {policy}:"))?;
     for record in records {

@@ -8,22 +8,21 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::calls::{CALL_MAX, health_read, soon};
+use super::calls::{CALL_MAX, SourceError, soon};
 use super::upstream::{UpstreamConnection, WalDirectory, is_upstream};
-use crate::backup_details::ArchiveDescription;
-use crate::ctl::download::download_with;
+use crate::backup::details::ArchiveDescription;
+use crate::backup::download::download_with;
+use crate::backup::member_disk::shared_disk;
 use crate::global::Spec;
-use crate::member_disk::shared_disk;
 use etcd_archive::{
-    Downloaded, Entries, FollowError, Source, UpstreamMember, index_and_revision, require_headroom,
+    Downloaded, Entries, MemberError, Source, UpstreamMember, index_and_revision, require_headroom,
 };
 use etcd_base::disk::parent_of;
 use etcd_base::pb::archivepb::{
     BackupDetails, BarrierRequest, BarrierResponse, FollowRequest, KnownHash, ReportRequest,
 };
-use etcd_base::pb::etcdserverpb::{HashKvRequest, StatusRequest};
-use etcd_base::pb::inspectpb::BackupsRequest;
-use etcd_base::types::ClusterId;
+use etcd_base::pb::etcdserverpb::HashKvRequest;
+use etcd_base::types::{BoxError, ClusterId};
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Error};
 
@@ -45,7 +44,7 @@ impl MemberConnection {
         archiver: Option<String>,
         archive: ArchiveDescription,
         wal: Option<WalDirectory>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SourceError> {
         let config = spec.at(endpoint).config();
         let config = ClientConfig {
             // The archiver reports a failure once, not with each attempt.
@@ -53,11 +52,11 @@ impl MemberConnection {
             dial_timeout: CALL_MAX,
             // `HTTPS_PROXY` is for the object store here.
             proxies: None,
-            ..config.map_err(|failure| failure.message.unwrap_or_default())?
+            ..config.map_err(SourceError::Tls)?
         };
         let client = Client::connect_once(config).await;
-        let client = client.map_err(|error| format!("{endpoint}: {error}"))?;
-        let failed = |error| format!("{endpoint}: {error}");
+        let client = client.map_err(|error| SourceError::call(endpoint, error))?;
+        let failed = |status| SourceError::stream(endpoint, status);
         let upstream = match wal {
             Some(directory) if is_upstream(&client).await.map_err(failed)? => {
                 let client = client.clone();
@@ -75,81 +74,70 @@ impl MemberConnection {
         })
     }
 
-    fn failed(&self, error: impl std::fmt::Display) -> String {
-        format!("{}: {error}", self.endpoint)
-    }
-
-    /// A barrier at a member of an earlier release, which has no call for it.
-    async fn barrier_by_reads(&self) -> Result<BarrierResponse, Error> {
-        self.client.range(health_read(false), soon()).await?;
-        let status = self.client.status(StatusRequest {}, soon()).await?;
-        Ok(BarrierResponse {
-            index: status.raft_applied_index,
-            header: self.client.range(health_read(true), soon()).await?.header,
-            ..BarrierResponse::default()
-        })
+    fn failed(&self, cause: impl Into<BoxError>) -> SourceError {
+        SourceError::call(&self.endpoint, cause)
     }
 }
 
-fn follow_error(endpoint: &str, status: &Status) -> FollowError {
-    FollowError::Failed(match status.code() {
-        Code::OutOfRange => return FollowError::NotInLog,
-        Code::Unimplemented => {
-            format!(
-                "{endpoint} runs upstream etcd, which does not support WAL streaming: use another endpoint, or run \
-                 `etcd archiver setup` on its host"
-            )
+fn follow_error(endpoint: &str, status: Status) -> MemberError {
+    let error = match status.code() {
+        Code::OutOfRange => return MemberError::NotInLog,
+        Code::Unimplemented => SourceError::Upstream(endpoint.to_owned()),
+        Code::PermissionDenied => {
+            SourceError::NotRoot(SourceError::stream(endpoint, status).into())
         }
-        Code::PermissionDenied => format!(
-            "{endpoint}: {}: the archiver's user needs the root role",
-            status.message()
-        ),
-        _ => format!("{endpoint}: {}", status.message()),
-    })
+        _ => SourceError::stream(endpoint, status),
+    };
+    MemberError::Call(error.into())
 }
 
 #[async_trait(?Send)]
 impl Source for MemberConnection {
-    async fn barrier(&self) -> Result<BarrierResponse, String> {
+    async fn barrier(&self) -> Result<BarrierResponse, BoxError> {
         let response = match self.client.barrier(BarrierRequest {}, soon()).await {
             Err(Error::Rpc {
                 code: Code::Unimplemented,
                 ..
-            }) => self.barrier_by_reads().await,
-            response => response,
-        };
-        let response = response.map_err(|error| self.failed(error))?;
+            }) => Err(SourceError::Upstream(self.endpoint.clone())),
+            response => response.map_err(|error| self.failed(error)),
+        }?;
         if response
             .header
             .is_some_and(|header| ClusterId(header.cluster_id).is_drill())
         {
-            return Err(self.failed("this member is in a drill, whose data must not be archived: run etcd cluster end-drill on its host"));
+            return Err(SourceError::Drill(self.endpoint.clone()).into());
         }
         Ok(response)
     }
 
-    async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {
+    async fn follow(&self, first_index: u64) -> Result<Entries, MemberError> {
         let request = FollowRequest {
             first_index,
             is_encrypted: self.archive.keys.is_some(),
         };
         // A deadline would apply to the whole stream.
         let opened = timeout(2 * CALL_MAX, self.client.follow(request, None)).await;
-        let opened = opened.map_err(|_| self.failed("request timed out"))?;
         let endpoint = self.endpoint.clone();
-        let stream = opened.map_err(|status| follow_error(&endpoint, &status))?;
+        let timed_out = |_| MemberError::Call(SourceError::TimedOut(endpoint.clone()).into());
+        let opened = opened.map_err(timed_out)?;
+        let stream = opened.map_err(|status| follow_error(&endpoint, status))?;
         Ok(stream
-            .map_err(move |status| follow_error(&endpoint, &status))
+            .map_err(move |status| follow_error(&endpoint, status))
             .boxed_local())
     }
 
-    async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, String> {
+    async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, BoxError> {
         let admit = |bytes: u64| {
-            let (directory, bytes) = (parent_of(to), bytes.saturating_mul(copies));
+            let directory = parent_of(to);
+            let bytes = bytes.saturating_mul(copies);
             // The file is temporary. The archive and the upload queue check their own space.
             let disk = shared_disk(directory).filter(|it| bytes > it.free_bytes / 2);
-            require_headroom(disk, bytes)
-                .map_err(|error| format!("{}: {error}", directory.display()))
+            Ok(
+                require_headroom(disk, bytes).map_err(|cause| SourceError::NoRoom {
+                    directory: directory.to_owned(),
+                    cause,
+                })?,
+            )
         };
         let saved = download_with(&self.client, None, to, admit).await;
         let began = saved.map_err(|error| self.failed(error))?.began;
@@ -164,7 +152,7 @@ impl Source for MemberConnection {
         })
     }
 
-    async fn hash(&self) -> Result<KnownHash, String> {
+    async fn hash(&self) -> Result<KnownHash, BoxError> {
         let known = self
             .client
             .hash_kv(HashKvRequest { revision: 0 }, None)
@@ -175,22 +163,6 @@ impl Source for MemberConnection {
             revision: known.hash_revision,
             compact_revision: known.compact_revision,
         })
-    }
-
-    async fn earlier_neighbours(&self) -> Result<Vec<String>, String> {
-        let reports = match self.client.backups(BackupsRequest::default(), soon()).await {
-            Err(Error::Rpc {
-                code: Code::Unimplemented,
-                ..
-            }) => return Ok(Vec::new()),
-            listed => listed.map_err(|error| self.failed(error))?.backups,
-        };
-        let location = self.archive.details().location;
-        let running = reports
-            .iter()
-            .filter(|it| !it.is_snapshot_only && it.is_running());
-        let earlier = running.filter(|it| it.may_be_at(&location) && !it.follows_retention());
-        Ok(earlier.map(|it| it.archiver.clone()).collect())
     }
 
     async fn report(&self, report: ReportRequest) {

@@ -7,19 +7,26 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
+use tracing::Level;
 
 use super::connection::MemberConnection;
+use super::error::ArchiverError;
 use super::upstream::WalDirectory;
-use crate::backup_details::{ARCHIVED_STATUS, ArchiveDescription};
+use crate::backup::details::ArchiveDescription;
+use crate::backup::log;
+use crate::backup::member_disk::shared_disk;
 use crate::global::Spec;
-use crate::member_disk::shared_disk;
-use crate::print::eprint;
 use etcd_archive::{ArchiverEvent, Environment, Source, local};
 use etcd_base::disk::DiskCapacity;
 use etcd_base::go::escape_controls;
 use etcd_base::pb::archivepb::ReportRequest;
+use etcd_base::types::BoxError;
 use etcd_platform::systemd::Notifier;
 
+/// How the status line of an archiver without a problem begins. `etcd archiver setup` reads that
+/// line, because an archiver of 0.7.0 keeps running after an upgrade and shows its health nowhere
+/// else.
+pub const ARCHIVED_STATUS: &str = "every change until";
 /// For how long a gap in the archive of an upstream member counts as a failure.
 const LOSS_SHOWN: Duration = Duration::from_secs(3600);
 
@@ -34,7 +41,7 @@ pub(super) struct ArchiverHost {
     /// Stops an archiver that saves a single snapshot.
     once: Option<CancellationToken>,
     /// The result of saving a single snapshot.
-    outcome: RefCell<Option<Result<(), String>>>,
+    outcome: RefCell<Option<Result<(), ArchiverError>>>,
 }
 
 impl ArchiverHost {
@@ -57,9 +64,10 @@ impl ArchiverHost {
     }
 
     /// Whether the one snapshot was saved.
-    pub(super) fn outcome(&self) -> Result<(), String> {
-        let interrupted = || Err("interrupted before a snapshot was saved".to_owned());
-        self.outcome.take().unwrap_or_else(interrupted)
+    pub(super) fn outcome(&self) -> Result<(), ArchiverError> {
+        self.outcome
+            .take()
+            .unwrap_or(Err(ArchiverError::Interrupted))
     }
 
     /// The archiver's health now.
@@ -80,7 +88,7 @@ impl ArchiverHost {
         (self.wal.is_some() && time.elapsed() < LOSS_SHOWN).then_some(what)
     }
 
-    fn end_once(&self, outcome: Result<(), String>) {
+    fn end_once(&self, outcome: Result<(), ArchiverError>) {
         if let Some(stop) = &self.once {
             self.outcome.borrow_mut().get_or_insert(outcome);
             stop.cancel();
@@ -94,17 +102,18 @@ impl Environment for ArchiverHost {
         self.spec.client.endpoints.len()
     }
 
-    async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String> {
+    async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, BoxError> {
         let endpoint = self.spec.client.endpoints.get(endpoint);
-        let endpoint = endpoint.ok_or("there is no endpoint")?;
+        let endpoint = endpoint.ok_or(etcd_client::Error::NoEndpoints)?;
         let name = nix::unistd::gethostname().unwrap_or_default();
         // A single snapshot says nothing about continuous archiving.
         let name = self
             .once
             .is_none()
             .then(|| name.to_string_lossy().into_owned());
-        let (archive, wal) = (self.archive.clone(), self.wal.clone());
-        let connection = MemberConnection::open(&self.spec, endpoint, name, archive, wal);
+        let archive = self.archive.clone();
+        let connection =
+            MemberConnection::open(&self.spec, endpoint, name, archive, self.wal.clone());
         Ok(Rc::new(connection.await?))
     }
 
@@ -138,7 +147,7 @@ impl Environment for ArchiverHost {
             ArchiverEvent::Ready if self.once.is_some() => {}
             ArchiverEvent::Ready => self.notifier.ready(),
             ArchiverEvent::Saved(name) => {
-                eprint(format_args!("saved {name}"));
+                log::line(Level::INFO, format_args!("saved {name}"));
                 self.end_once(Ok(()));
             }
             ArchiverEvent::Archived(until) => {
@@ -149,14 +158,16 @@ impl Environment for ArchiverHost {
                 self.notifier.status(&status);
             }
             ArchiverEvent::Failing(cause) => {
-                eprint(format_args!("etcd-backup: {}; trying again", text(cause)))
+                log::warn(format_args!("{}; trying again", text(cause)))
             }
             ArchiverEvent::Status(cause) => self.notifier.problem(cause.map(text)),
-            ArchiverEvent::AttemptFailed(cause) => self.end_once(Err(text(cause))),
-            ArchiverEvent::Notice(notice) => eprint(format_args!("etcd-backup: {}", text(notice))),
+            ArchiverEvent::AttemptFailed(cause) => {
+                self.end_once(Err(ArchiverError::Attempt(text(cause))))
+            }
+            ArchiverEvent::Notice(notice) => log::info(text(notice)),
             ArchiverEvent::Lost(what) => {
                 self.loss.replace(Some((text(what), Instant::now())));
-                eprint(format_args!("etcd-backup: gave up: {}", text(what)))
+                log::error(format_args!("gave up: {}", text(what)))
             }
         }
     }

@@ -13,8 +13,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
+use super::error::{ArchiverError, InvalidMetricsAddress};
 use etcd_base::pb::archivepb::ReportRequest;
-use etcd_cli::exit::Failure;
 use etcd_platform::metrics::{encode_text, global};
 use etcd_platform::net::Origins;
 
@@ -29,21 +29,17 @@ const FOREIGN_PAGE: &str =
     "a web page of this origin may not read these metrics: open them by the host's IP address\n";
 
 /// Parses `PORT` or `ADDRESS:PORT`.
-pub fn metrics_address(text: &str) -> Result<SocketAddr, String> {
+pub fn metrics_address(text: &str) -> Result<SocketAddr, InvalidMetricsAddress> {
     let port = text.trim_start_matches(':').parse();
     let address = port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into());
-    address.or_else(|_| text.parse()).map_err(|_| {
-        format!("{text:?} is not a port, or an IP address with a port, such as 127.0.0.1:2382")
-    })
+    let address = address.or_else(|_| text.parse());
+    address.map_err(|_| InvalidMetricsAddress(text.to_owned()))
 }
 
-pub(super) async fn listen(address: &str) -> Result<TcpListener, Failure> {
-    let address = metrics_address(address).map_err(Failure::args)?;
-    TcpListener::bind(address).await.map_err(|error| {
-        Failure::error(format!(
-            "cannot serve metrics at {address} ({error}): choose another port or address"
-        ))
-    })
+pub(super) async fn listen(address: &str) -> Result<TcpListener, ArchiverError> {
+    let address = metrics_address(address)?;
+    let listener = TcpListener::bind(address).await;
+    listener.map_err(|source| ArchiverError::Metrics { address, source })
 }
 
 /// Runs forever.
@@ -79,7 +75,8 @@ pub(super) async fn serve(listener: TcpListener, report: impl Fn() -> ReportRequ
 }
 
 fn text(report: ReportRequest) -> String {
-    let (metrics, kind) = (global(), ["continuous"]);
+    let metrics = global();
+    let kind = ["continuous"];
     let seconds = |age: Option<u64>| age.map_or(f64::INFINITY, |age| age as f64 / 1000.0);
     metrics.backup_archivers.with(&kind).set(1);
     let failing = metrics.backup_failing.with(&kind);
@@ -95,9 +92,10 @@ fn text(report: ReportRequest) -> String {
         let failed = metrics.backup_verification_failing.with(&kind);
         failed.set(i64::from(!details.verification_error.is_empty()));
     }
-    let (mut families, mut text) = (metrics.gather(), String::new());
+    let mut families = metrics.gather();
     families
         .retain(|it| it.name().starts_with("etcd_backup_") || it.name().starts_with("process_"));
+    let mut text = String::new();
     encode_text(&families, &mut text);
     text
 }

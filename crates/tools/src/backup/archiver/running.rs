@@ -1,44 +1,35 @@
-//! `snapshot archive`: runs the archiver until it is stopped.
-
-mod calls;
-mod connection;
-mod host;
-mod metrics;
-mod upstream;
+//! Starts an archiver, and runs it until a signal stops it or its single snapshot is saved.
 
 use std::cell::Cell;
-use std::io::ErrorKind;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_base::disk::capacity;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
-use self::host::ArchiverHost;
-pub use self::metrics::metrics_address;
-use self::upstream::WalDirectory;
-pub use self::upstream::check_upstream;
-use crate::GlobalFlags;
-use crate::archive_keys::{
-    self, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, given_list, variable,
-};
-use crate::backup_details::{ArchiveDescription, METRICS_VARIABLE, WAL_VARIABLE};
-use crate::print::eprint;
-use crate::signals;
-use etcd_archive::{Archiver, Encryption, RetentionSettings, Spool, storage};
-use etcd_cli::exit::Failure;
-use etcd_cli::{Command, Flag, Invocation};
+use super::error::ArchiverError;
+use super::host::ArchiverHost;
+use super::metrics;
+use super::upstream::WalDirectory;
+use crate::backup::details::ArchiveDescription;
+use crate::backup::log;
+use crate::backup::member_disk::shared_disk;
+use crate::global::Spec;
+use crate::{archive_keys, signals};
+use etcd_archive::storage::{self, Storage};
+use etcd_archive::{Archiver, Encryption, RetentionSettings, Spool, headroom_bytes};
+use etcd_base::disk::capacity;
 
 /// Timeout for the location at the start. A network file system that is unreachable may never
 /// respond.
 const PREPARE_MAX: Duration = Duration::from_secs(10);
-/// Interval between checks of `--identity-source`.
+/// Interval between checks of the identity file's source.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The exit status on which etcd-backup.service restarts: `EX_TEMPFAIL`.
-const RESTART: u8 = 75;
 /// Errors at the start that waiting does not fix.
 const MISTAKES: [ErrorKind; 3] = [
     ErrorKind::NotADirectory,
@@ -46,176 +37,111 @@ const MISTAKES: [ErrorKind; 3] = [
     ErrorKind::ReadOnlyFilesystem,
 ];
 
-const EXAMPLES: &str =
-    "  # Archive the local member's cluster in a directory, or in an object store
-  etcdctl snapshot archive /srv/backup
-  etcdctl snapshot archive s3://bucket/etcd
+pub(crate) struct ArchiverOptions {
+    pub(crate) location: String,
+    /// Replace the object store's variables in the environment.
+    pub(crate) store_variables: BTreeMap<String, String>,
+    pub(crate) members: Spec,
+    /// The directory for the upload queue and for downloads. `None`: a temporary one.
+    pub(crate) state: Option<PathBuf>,
+    /// The hours, days and weeks that are set. `None`: save one snapshot that is exempt from
+    /// retention, delete nothing, and end.
+    pub(crate) retention: Option<[Option<usize>; 3]>,
+    pub(crate) compresses: bool,
+    pub(crate) identity: Option<String>,
+    /// The file that `identity` is a copy of. The archiver ends when it changes.
+    pub(crate) identity_source: Option<String>,
+    pub(crate) recipients: Option<String>,
+    pub(crate) wal_dir: Option<String>,
+    pub(crate) metrics: Option<String>,
+}
 
-  # List the recovery points, and restore one
-  etcdutl backup list --from=/srv/backup
-  etcdutl snapshot restore --from=/srv/backup --at='10 minutes ago' --bump-revision=auto --data-dir=restored.etcd";
+/// SIGINT and SIGTERM stop an archiver, and SIGHUP asks it for a kept snapshot.
+pub(crate) struct ArchiverSignals {
+    pub(crate) stop: CancellationToken,
+    hang_up: Signal,
+}
 
-pub(super) static COMMAND: Command = Command {
-    name: "archive",
-    usage: "<directory or URL>",
-    short: "Runs continuous archiving for point-in-time recovery (PITR)",
-    examples: EXAMPLES,
-    flags: &[
-        Flag::uint("keep-hourly", "point-in-time recovery window in hours").or("24"),
-        Flag::uint("keep-daily", "number of daily snapshots to retain").or("7"),
-        Flag::uint("keep-weekly", "number of weekly snapshots to retain").or("5"),
-        Flag::bool(
-            "once",
-            "save one snapshot that is exempt from retention, delete nothing, and exit",
-        )
-        .excluding(&["keep-hourly", "keep-daily", "keep-weekly"]),
-        Flag::bool(
-            "compress",
-            "compress snapshots with zstd; upstream etcd and releases without this flag cannot read them",
-        ),
-        Flag::text(
-            "identity",
-            "age identity file whose last key encrypts the archive (default: $ETCD_BACKUP_IDENTITY_FILE)",
-        ),
-        Flag::list(
-            "recipients",
-            "public recovery keys, separated by commas (default: $ETCD_BACKUP_RECIPIENTS)",
-        ),
-        Flag::text(
-            "identity-source",
-            "file that the identity file is a copy of: exit with status 75 once their modification times differ",
-        ),
-        Flag::text(
-            "wal-dir",
-            "if the member is upstream etcd on this host, read its WAL in this directory (default: $ETCD_BACKUP_WAL_DIR)",
-        ),
-        Flag::text(
-            "metrics",
-            "serve /metrics at this port or ADDRESS:PORT (default: $ETCD_BACKUP_METRICS)",
-        )
-        .excluding(&["once"]),
-    ],
-    beyond: true,
-    run: Some(|invocation| Box::pin(run(invocation))),
-    ..Command::NEW
-};
-
-async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let usage =
-        "snapshot archive expects one argument: a directory, or a URL such as s3://bucket/etcd";
-    invocation.takes(1..=1, usage)?;
-    let (stop, mut hang_up) = (signals::ended_by_user()?, signal(SignalKind::hangup())?);
-    let is_once = invocation.flags.bool("once");
-    // What systemd gives a service to keep its files in.
-    let state = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from);
-    let count = |flag| {
-        let count = usize::try_from(invocation.flags.uint(flag)).unwrap_or(usize::MAX);
-        invocation.flags.is_given(flag).then_some(count)
-    };
-    let retention = RetentionSettings {
-        owner: owner(state.as_deref()),
-        hours: count("keep-hourly"),
-        days: count("keep-daily"),
-        weeks: count("keep-weekly"),
-    };
-    let identity = given(&invocation, "identity")?.or_else(|| variable(IDENTITY_VARIABLE, &[]));
-    let recipients =
-        Some(given_list(&invocation, "recipients")?.join(",")).filter(|it| !it.is_empty());
-    let recipients = recipients.or_else(|| variable(RECIPIENTS_VARIABLE, &[]));
-    let encryption = archive_keys::encryption(identity.clone(), recipients);
-    let encryption = encryption.map_err(Failure::error)?;
-    let copied = match (identity, given(&invocation, "identity-source")?) {
-        (None, Some(_)) => return Err(Failure::args("--identity-source requires --identity")),
-        (copy, source) => copy.zip(source),
-    };
-    if let Some(encryption) = &encryption {
-        let keys = encryption.keys().describe();
-        eprint(format_args!(
-            "etcd-backup: new files are encrypted, and need {keys}"
-        ));
+impl ArchiverSignals {
+    /// From now on, none of these signals kills the process.
+    pub(crate) fn listen() -> Result<Self, ArchiverError> {
+        let hang_up = signal(SignalKind::hangup());
+        Ok(Self {
+            stop: signals::ended_by_user().map_err(ArchiverError::Start)?,
+            hang_up: hang_up.map_err(|error| ArchiverError::Start(error.into()))?,
+        })
     }
-    let (spec, _) = invocation.spec().await?;
-    // Unreadable TLS files are a mistake in the settings.
-    spec.config()?;
-    let wal = given(&invocation, "wal-dir")?.or_else(|| variable(WAL_VARIABLE, &[]));
-    if wal.is_some() && spec.client.endpoints.len() != 1 {
-        return Err(Failure::args(format!(
-            "a WAL directory belongs to one member: specify only the endpoint of that member, or unset {WAL_VARIABLE}"
-        )));
-    }
-    let metrics = given(&invocation, "metrics")?.or_else(|| variable(METRICS_VARIABLE, &[]));
-    let listener = match metrics.filter(|_| !is_once) {
-        Some(address) => Some(metrics::listen(&address).await?),
+}
+
+pub(crate) async fn archive(
+    options: ArchiverOptions,
+    mut signals: ArchiverSignals,
+) -> Result<(), ArchiverError> {
+    let is_once = options.retention.is_none();
+    let stop = signals.stop.child_token();
+    let encryption = check(&options)?;
+    let listener = match &options.metrics {
+        Some(address) => Some(metrics::listen(address).await?),
         None => None,
     };
     // What it writes is as secret as the database.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     let (retried, retries) = watch::channel(String::new());
-    let notice = Arc::new(move |cause: &str| drop(retried.send_replace(cause.to_owned())));
-    let store = storage::open(&invocation.text(0), &[], notice).map_err(Failure::error)?;
-    if let Ok(Err(error)) = tokio::time::timeout(PREPARE_MAX, store.prepare()).await
-        && MISTAKES.contains(&error.kind())
-    {
-        return Err(Failure::error(error));
-    }
+    let store = open_store(&options, retried).await?;
 
-    let scratch = state.clone().unwrap_or_else(std::env::temp_dir);
-    let archive = ArchiveDescription {
-        location: invocation.text(0),
-        keys: encryption.as_ref().map(Encryption::keys),
-        state: state.clone(),
-    };
+    let scratch = options.state.clone().unwrap_or_else(std::env::temp_dir);
     let temporary;
-    let (spool, directory) = match state.filter(|_| !is_once) {
+    let (spool, directory) = match options.state.as_deref().filter(|_| !is_once) {
         Some(state) => (spool(&state.join("queue"), true).await?, state),
         None => {
-            let created = storage::scratch_in(&scratch);
-            temporary = created
-                .map_err(|error| Failure::error(format!("{}: {error}", scratch.display())))?;
-            (
-                spool(temporary.path(), false).await?,
-                temporary.path().into(),
-            )
+            temporary = storage::scratch_in(&scratch).map_err(unusable(&scratch))?;
+            (spool(temporary.path(), false).await?, temporary.path())
         }
     };
-    let wal = wal.map(|path| WalDirectory {
+    let wal = options.wal_dir.map(|path| WalDirectory {
         path: path.into(),
         role_marker: encryption
             .is_none()
             .then(|| directory.join("encryption-required")),
     });
-    let host = Rc::new(ArchiverHost::new(
-        spec,
-        archive,
-        wal,
-        is_once.then(|| stop.clone()),
-    ));
+    let description = ArchiveDescription {
+        location: options.location,
+        keys: encryption.as_ref().map(Encryption::keys),
+        state: options.state.clone(),
+    };
+    let once = is_once.then(|| stop.clone());
+    let host = Rc::new(ArchiverHost::new(options.members, description, wal, once));
+    let retention = |[hours, days, weeks]: [Option<usize>; 3]| RetentionSettings {
+        owner: owner(options.state.as_deref()),
+        hours,
+        days,
+        weeks,
+    };
     let archiver = Archiver {
         environment: host.clone(),
         store,
         retries,
         spool,
         scratch,
-        retention: (!is_once).then_some(retention),
+        retention: options.retention.map(retention),
         encryption,
-        compresses_snapshots: invocation.flags.bool("compress"),
+        compresses_snapshots: options.compresses,
     };
+
     let keep = Notify::new();
     if is_once {
         keep.notify_one();
     }
     let reloads = async {
-        while hang_up.recv().await.is_some() {
+        while signals.hang_up.recv().await.is_some() {
             keep.notify_one();
         }
     };
     let must_restart = Cell::new(false);
     let key_changes = async {
-        if let Some((copy, source)) = &copied {
+        if let Some((copy, source)) = options.identity.zip(options.identity_source) {
             changed(copy.as_ref(), source.as_ref()).await;
-            eprint(format_args!(
-                "etcd-backup: {source} has changed; restarting"
-            ));
+            log::info(format_args!("{source} has changed; restarting"));
             must_restart.set(!stop.is_cancelled());
             stop.cancel();
         }
@@ -230,19 +156,55 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let is_complete = tokio::select! {
         () = serving => true,
         () = key_changes => true,
-        archived = Box::pin(archiver.run(stop.clone(), &keep)) => archived.map_err(Failure::error)?,
+        archived = Box::pin(archiver.run(stop.clone(), &keep)) => archived?,
         () = reloads => true,
     };
     if is_once {
-        host.outcome().map_err(Failure::error)
+        host.outcome()
     } else if must_restart.get() {
-        Err(Failure::silent(RESTART))
+        Err(ArchiverError::KeyChanged)
     } else if is_complete {
         Ok(())
     } else {
-        Err(Failure::error(
-            "the archiver stopped before it had uploaded every change",
-        ))
+        Err(ArchiverError::Incomplete)
+    }
+}
+
+/// Finds the mistakes in the settings, which no retry would fix. Returns the keys.
+fn check(options: &ArchiverOptions) -> Result<Option<Encryption>, ArchiverError> {
+    let encryption =
+        archive_keys::encryption(options.identity.clone(), options.recipients.clone())?;
+    if let Some(encryption) = &encryption {
+        let keys = encryption.keys().describe();
+        log::info(format_args!("new files are encrypted, and need {keys}"));
+    }
+    options.members.config().map_err(ArchiverError::Start)?;
+    if options.wal_dir.is_some() && options.members.client.endpoints.len() != 1 {
+        return Err(ArchiverError::SeveralEndpoints);
+    }
+    Ok(encryption)
+}
+
+/// `retried` gets the causes of the requests that the store repeats.
+async fn open_store(
+    options: &ArchiverOptions,
+    retried: watch::Sender<String>,
+) -> Result<Arc<dyn Storage>, ArchiverError> {
+    let notice = Arc::new(move |cause: &str| drop(retried.send_replace(cause.to_owned())));
+    let replaced = options.store_variables.iter();
+    let replaced = replaced.map(|(name, value)| (name.into(), value.into()));
+    let variables = std::env::vars_os().chain(replaced).collect();
+    let store = storage::open_with(&options.location, variables, notice)?;
+    match tokio::time::timeout(PREPARE_MAX, store.prepare()).await {
+        Ok(Err(error)) if MISTAKES.contains(&error.kind()) => Err(error.into()),
+        _ => Ok(store),
+    }
+}
+
+fn unusable(path: &Path) -> impl Fn(io::Error) -> ArchiverError {
+    move |source| ArchiverError::Directory {
+        path: path.to_owned(),
+        source,
     }
 }
 
@@ -261,8 +223,8 @@ fn owner(state: Option<&Path>) -> String {
 /// the service.
 async fn changed(copy: &Path, source: &Path) {
     if let Err(error) = source.metadata() {
-        eprint(format_args!(
-            "etcd-backup: cannot watch {} ({error}): after changing it, run systemctl restart etcd-backup",
+        log::warn(format_args!(
+            "cannot watch {} ({error}): after changing it, run systemctl restart etcd-backup",
             source.display()
         ));
     }
@@ -272,20 +234,15 @@ async fn changed(copy: &Path, source: &Path) {
     }
 }
 
-async fn spool(path: &Path, is_durable: bool) -> Result<Spool, Failure> {
-    let storage = storage::open(&path.to_string_lossy(), &[], Arc::new(|_| {}));
-    let storage = storage.map_err(Failure::error)?;
+async fn spool(path: &Path, is_durable: bool) -> Result<Spool, ArchiverError> {
+    let storage = storage::open(&path.to_string_lossy(), &[], Arc::new(|_| {}))?;
     storage.prepare().await?;
     let path = path.to_owned();
     let free_bytes = move || {
-        let disk = capacity(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok(
-            crate::member_disk::shared_disk(&path).map_or(disk.free_bytes, |shared| {
-                shared
-                    .free_bytes
-                    .saturating_sub(etcd_archive::headroom_bytes(shared))
-            }),
-        )
+        let disk = capacity(&path).map_err(unusable(&path))?;
+        Ok(shared_disk(&path).map_or(disk.free_bytes, |shared| {
+            shared.free_bytes.saturating_sub(headroom_bytes(shared))
+        }))
     };
     Ok(Spool {
         storage,

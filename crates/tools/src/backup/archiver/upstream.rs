@@ -6,14 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tonic::Code;
+use tonic::{Code, Status};
 
-use super::calls::{health_read, soon};
-use etcd_archive::{UpstreamMember, check_wal};
+use super::calls::{SourceError, soon};
+use etcd_archive::{UnusableWal, UpstreamMember, check_wal};
 use etcd_base::disk::{Disk, RealDisk};
 use etcd_base::pb::archivepb::FollowRequest;
-use etcd_base::pb::etcdserverpb::{AuthRoleGetRequest, StatusRequest, StatusResponse};
+use etcd_base::pb::etcdserverpb::{
+    AuthRoleGetRequest, RangeRequest, StatusRequest, StatusResponse,
+};
 use etcd_base::pb::raftpb::Entry;
+use etcd_base::types::BoxError;
 use etcd_client::{Client, Error, text};
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_core::machine::{Command, Request};
@@ -44,7 +47,7 @@ pub(super) struct UpstreamConnection {
 pub async fn check_upstream(
     client: Client,
     wal_dir: &Path,
-) -> Result<Result<Metadata, String>, String> {
+) -> Result<Result<Metadata, UnusableWal>, BoxError> {
     let directory = WalDirectory {
         path: wal_dir.to_owned(),
         role_marker: None,
@@ -53,7 +56,7 @@ pub async fn check_upstream(
 }
 
 /// Whether a member lacks the service that streams its log.
-pub(super) async fn is_upstream(client: &Client) -> Result<bool, String> {
+pub(super) async fn is_upstream(client: &Client) -> Result<bool, Status> {
     let request = FollowRequest {
         first_index: 0,
         is_encrypted: true,
@@ -64,32 +67,35 @@ pub(super) async fn is_upstream(client: &Client) -> Result<bool, String> {
         Ok(_) => Ok(false),
         Err(status) if status.code() == Code::Unimplemented => Ok(true),
         Err(status) if status.code() == Code::PermissionDenied => Ok(false),
-        Err(status) => Err(status.message().to_owned()),
+        Err(status) => Err(status),
     }
 }
 
 impl UpstreamConnection {
-    fn failed(&self, error: Error) -> String {
-        let endpoint = self.client.endpoints().join(",");
-        if error.is(text::PERMISSION_DENIED) {
-            return format!("{endpoint}: {error}: the archiver's user needs the root role");
+    fn endpoint(&self) -> String {
+        self.client.endpoints().join(",")
+    }
+
+    fn failed(&self, error: Error) -> SourceError {
+        let is_denied = error.is(text::PERMISSION_DENIED);
+        match SourceError::call(&self.endpoint(), error) {
+            error if is_denied => SourceError::NotRoot(error.into()),
+            error => error,
         }
-        format!("{endpoint}: {error}")
     }
 
     /// Fails if this snapshot must not be archived.
-    pub(super) fn admit_snapshot(&self, path: &Path) -> Result<(), String> {
+    pub(super) fn admit_snapshot(&self, path: &Path) -> Result<(), BoxError> {
         match &self.directory.role_marker {
-            Some(marker) if has_role(path).map_err(|error| error.to_string())? => {
-                Err(encryption_required(marker))
-            }
+            Some(marker) if has_role(path)? => Err(encryption_required(marker).into()),
             _ => Ok(()),
         }
     }
 }
 
 fn has_role(snapshot: &Path) -> Result<bool, BboltError> {
-    let (file, name) = (File::open(&RealDisk, snapshot)?, ENCRYPTION_ROLE.as_bytes());
+    let file = File::open(&RealDisk, snapshot)?;
+    let name = ENCRYPTION_ROLE.as_bytes();
     let Some(roles) = file.find_bucket(Bucket::AuthRoles.name())? else {
         return Ok(false);
     };
@@ -98,49 +104,52 @@ fn has_role(snapshot: &Path) -> Result<bool, BboltError> {
 }
 
 /// Records that the role exists, and returns the error for it.
-fn encryption_required(marker: &Path) -> String {
+fn encryption_required(marker: &Path) -> SourceError {
     match fs::write(marker, "\n") {
-        Ok(()) => refusal(),
-        Err(error) => format!("{}: {error}", marker.display()),
+        Ok(()) => SourceError::EncryptionRequired,
+        Err(source) => SourceError::Marker {
+            path: marker.to_owned(),
+            source,
+        },
     }
-}
-
-fn refusal() -> String {
-    format!(
-        "this cluster requires encrypted backups: run `etcd archiver setup` with --backup-recipient and a new location, or \
-         `etcdctl role delete {ENCRYPTION_ROLE}`"
-    )
 }
 
 #[async_trait(?Send)]
 impl UpstreamMember for UpstreamConnection {
-    async fn status(&self) -> Result<StatusResponse, String> {
+    async fn status(&self) -> Result<StatusResponse, BoxError> {
         let status = self.client.status(StatusRequest {}, soon()).await;
-        status.map_err(|error| self.failed(error))
+        status.map_err(|error| self.failed(error).into())
     }
 
-    async fn linearizable_read(&self) -> Result<(), String> {
-        let read = self.client.range(health_read(false), soon()).await;
-        read.map(drop).map_err(|error| self.failed(error))
+    async fn linearizable_read(&self) -> Result<(), BoxError> {
+        let cheapest = RangeRequest {
+            key: "health".into(),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let read = self.client.range(cheapest, soon()).await;
+        read.map(drop).map_err(|error| self.failed(error).into())
     }
 
-    async fn closed(&self) -> String {
+    async fn closed(&self) -> BoxError {
         self.client.closed().await;
-        self.failed(Error::Local("the connection was closed".to_owned()))
+        SourceError::Closed(self.endpoint()).into()
     }
 
     fn wal(&self) -> (Arc<dyn Disk>, PathBuf) {
         (Arc::new(RealDisk), self.directory.path.clone())
     }
 
-    async fn admit(&self, entries: &[Entry]) -> Result<(), String> {
+    async fn admit(&self, entries: &[Entry]) -> Result<(), BoxError> {
         let Some(marker) = &self.directory.role_marker else {
             return Ok(());
         };
         let mut commands = entries.iter().filter_map(Request::of_entry);
         let adds_role = |request: Request| matches!(request.command, Command::AuthRoleAdd(add) if add.name == ENCRYPTION_ROLE);
         match fs::metadata(marker).and_then(|it| it.modified()) {
-            Ok(seen) if seen.elapsed().is_ok_and(|it| it < ROLE_INTERVAL) => return Err(refusal()),
+            Ok(seen) if seen.elapsed().is_ok_and(|it| it < ROLE_INTERVAL) => {
+                return Err(SourceError::EncryptionRequired.into());
+            }
             Err(_) if !commands.any(adds_role) => return Ok(()),
             _ => {}
         }
@@ -150,13 +159,13 @@ impl UpstreamMember for UpstreamConnection {
             .role_get(AuthRoleGetRequest { role }, soon())
             .await
         {
-            Ok(_) => Err(encryption_required(marker)),
+            Ok(_) => Err(encryption_required(marker).into()),
             Err(error) if error.is("etcdserver: role name not found") => {
                 // If it remains, the member is asked again.
                 let _ = fs::remove_file(marker);
                 Ok(())
             }
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.failed(error).into()),
         }
     }
 }

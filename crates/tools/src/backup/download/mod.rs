@@ -3,12 +3,16 @@
 //! The file appears under its final name only once it is complete, verified and synced to disk.
 //! Connecting has a timeout; the transfer has none, but must make progress.
 
-use super::destination::Destination;
-use super::download_writer::{DownloadWriter, QUEUED_CHUNKS};
+mod destination;
+mod writer;
+
+use self::destination::{Destination, DestinationError};
+use self::writer::{ChecksumError, DownloadWriter, QUEUED_CHUNKS};
 use crate::progress;
 use bytes::Bytes;
 use etcd_base::go::{GoDuration, HumanBytes, os_error_text};
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
+use etcd_base::types::BoxError;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error, within};
 use etcd_platform::logging::Line;
@@ -22,29 +26,50 @@ use tonic::{Code, Status, Streaming};
 /// gigabytes.
 const STALL_MAX: Duration = Duration::from_secs(5 * 60);
 
-pub(super) struct Saved {
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DownloadError {
+    #[error("snapshot must be requested to one selected node, not multiple [{}]", .0.join(" "))]
+    SeveralEndpoints(Vec<String>),
+    #[error(transparent)]
+    Client(#[from] Error),
+    #[error(
+        "the server sent nothing for {} minutes: see its log, then try again",
+        STALL_MAX.as_secs() / 60
+    )]
+    Stalled,
+    /// The caller has no room for a snapshot of this size.
+    #[error(transparent)]
+    NotAdmitted(BoxError),
+    #[error(transparent)]
+    Destination(#[from] DestinationError),
+    #[error("{}", os_error_text(.0))]
+    Write(std::io::Error),
+    /// The transfer had begun.
+    #[error("could not write snapshot: {0}")]
+    Broken(Box<Self>),
+    #[error(transparent)]
+    Checksum(#[from] ChecksumError),
+}
+
+pub(crate) struct Saved {
     /// Whether the snapshot itself went to standard output.
-    pub(super) is_stdout: bool,
+    pub(crate) is_stdout: bool,
     /// The storage version of the server, if it reports one.
-    pub(super) version: String,
+    pub(crate) version: String,
     /// When its first bytes arrived.
     pub(super) began: tokio::time::Instant,
 }
 
 /// Saves a snapshot of the only endpoint.
-pub(super) async fn download(
+pub(crate) async fn download(
     config: ClientConfig,
     deadline: Deadline,
     path: impl AsRef<Path>,
-) -> Result<Saved, String> {
-    let endpoint = config.endpoints.join(" ");
+) -> Result<Saved, DownloadError> {
     if config.endpoints.len() != 1 {
-        return Err(format!(
-            "snapshot must be requested to one selected node, not multiple [{endpoint}]"
-        ));
+        return Err(DownloadError::SeveralEndpoints(config.endpoints));
     }
-    let client = Client::connect(config).await;
-    let client = client.map_err(|error| error.to_string())?;
+    let client = Client::connect(config).await?;
     download_with(&client, deadline, path.as_ref(), |_| Ok(())).await
 }
 
@@ -54,8 +79,8 @@ pub(super) async fn download_with(
     client: &Client,
     deadline: Deadline,
     path: &Path,
-    admit: impl FnOnce(u64) -> Result<(), String>,
-) -> Result<Saved, String> {
+    admit: impl FnOnce(u64) -> Result<(), BoxError>,
+) -> Result<Saved, DownloadError> {
     let endpoint = client.endpoints().join(" ");
     let (destination, file) = Destination::open(path)?;
     let log = Logger::plain();
@@ -72,22 +97,18 @@ pub(super) async fn download_with(
         Destination::Stream { is_stdout } => *is_stdout,
     };
     if deadline.is_none() {
-        let connected = client.connected().await;
-        connected.map_err(|error| error.to_string())?;
+        client.connected().await?;
     }
     let start = Instant::now();
     let (mut stream, first) = open(client, deadline).await?;
     let began = tokio::time::Instant::now();
-    admit(
-        first
-            .remaining_bytes
-            .saturating_add(first.blob.len() as u64),
-    )?;
+    let bytes = (first.remaining_bytes).saturating_add(first.blob.len() as u64);
+    admit(bytes).map_err(DownloadError::NotAdmitted)?;
     destination.begin(&file)?;
     log.log(Line::info("fetching snapshot").with("endpoint", endpoint.as_str()));
     let version = first.version.clone();
     let copied = copy(client, &mut stream, first, file, deadline).await;
-    let writer = copied.map_err(|why| format!("could not write snapshot: {why}"))?;
+    let writer = copied.map_err(|cause| DownloadError::Broken(cause.into()))?;
     let (file, size) = writer.verified()?;
     destination.finish(&file)?;
     let line = Line::info("fetched snapshot")
@@ -108,7 +129,7 @@ pub(super) async fn download_with(
 async fn open(
     client: &Client,
     deadline: Deadline,
-) -> Result<(Streaming<SnapshotResponse>, SnapshotResponse), String> {
+) -> Result<(Streaming<SnapshotResponse>, SnapshotResponse), DownloadError> {
     let opened = step(None, client.snapshot(deadline)).await?;
     if let Err(status) = &opened
         && status.code() == Code::DeadlineExceeded
@@ -118,7 +139,7 @@ async fn open(
         client
             .logger()
             .log(line.display("error", Error::rpc(status)));
-        return Err(Error::DeadlineExceeded.to_string());
+        return Err(Error::DeadlineExceeded.into());
     }
     let line = Line::info("opened snapshot stream; downloading");
     client.logger().log(line);
@@ -130,7 +151,7 @@ async fn open(
     };
     step(deadline, first).await?.map_err(|status| {
         log_broken(client, &status);
-        Error::rpc(&status).to_string()
+        Error::rpc(&status).into()
     })
 }
 
@@ -140,7 +161,7 @@ async fn copy(
     first: SnapshotResponse,
     file: File,
     deadline: Deadline,
-) -> Result<DownloadWriter, String> {
+) -> Result<DownloadWriter, DownloadError> {
     // `remaining_bytes` does not include the chunk it comes with.
     let bar = progress::bytes(first.remaining_bytes + first.blob.len() as u64);
     let (chunks, queue) = mpsc::channel::<Bytes>(QUEUED_CHUNKS);
@@ -155,12 +176,12 @@ async fn copy(
         }
         next = step(deadline, stream.message()).await?.map_err(|status| {
             log_broken(client, &status);
-            Error::from_status(&status, false).to_string()
+            Error::from_status(&status, false)
         })?;
     }
     drop(chunks);
-    let writer = writer.await.map_err(|error| error.to_string())?;
-    let writer = writer.map_err(|error| os_error_text(&error))?;
+    let writer = writer.await.unwrap_or_else(|panic| Err(panic.into()));
+    let writer = writer.map_err(DownloadError::Write)?;
     drop(bar);
     let line = Line::info("completed snapshot read; closing");
     client.logger().log(line);
@@ -169,14 +190,10 @@ async fn copy(
 
 /// Waits for the server's next step. However long the whole snapshot takes, each step must come at
 /// some point.
-async fn step<T>(deadline: Deadline, work: impl Future<Output = T>) -> Result<T, String> {
+async fn step<T>(deadline: Deadline, work: impl Future<Output = T>) -> Result<T, DownloadError> {
     let work = tokio::time::timeout(STALL_MAX, work);
-    let done = within(deadline, work).await;
-    let done = done.map_err(|error| error.to_string())?;
-    done.map_err(|_| {
-        let minutes = STALL_MAX.as_secs() / 60;
-        format!("the server sent nothing for {minutes} minutes: see its log, then try again")
-    })
+    let done = within(deadline, work).await?;
+    done.map_err(|_| DownloadError::Stalled)
 }
 
 fn log_broken(client: &Client, status: &Status) {
@@ -194,13 +211,16 @@ mod tests {
     async fn a_transfer_times_out_only_when_it_stalls() {
         for _ in 0..100 {
             let minute = tokio::time::sleep(Duration::from_secs(60));
-            assert_eq!(step(None, minute).await, Ok(()));
+            step(None, minute).await.unwrap();
         }
         let stalled = step(None, std::future::pending::<()>()).await;
         let text = "the server sent nothing for 5 minutes: see its log, then try again";
-        assert_eq!(stalled, Err(text.to_owned()));
+        assert_eq!(stalled.unwrap_err().to_string(), text);
         let soon = Some(tokio::time::Instant::now() + Duration::from_secs(1));
         let expired = step(soon, std::future::pending::<()>()).await;
-        assert_eq!(expired, Err("context deadline exceeded".to_owned()));
+        assert_eq!(
+            expired.unwrap_err().to_string(),
+            "context deadline exceeded"
+        );
     }
 }

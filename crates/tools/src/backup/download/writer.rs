@@ -14,6 +14,21 @@ pub(super) const QUEUED_CHUNKS: usize = 32;
 /// Writeback starts after each step of this size, so that the final sync has little to wait for.
 const WRITEBACK_BYTES: u64 = 8 << 20;
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ChecksumError {
+    #[error("sha256 checksum not found [bytes: {bytes}]")]
+    Missing { bytes: u64 },
+    #[error(
+        "expected sha256 {}, got {}: save it again",
+        hex::encode(expected),
+        hex::encode(received)
+    )]
+    Wrong {
+        expected: Vec<u8>,
+        received: Vec<u8>,
+    },
+}
+
 pub(super) struct DownloadWriter {
     file: File,
     /// Of everything before `tail`.
@@ -64,16 +79,16 @@ impl DownloadWriter {
     }
 
     /// Returns the file and its size, if it ends with its digest.
-    pub(super) fn verified(self) -> Result<(File, u64), String> {
+    pub(super) fn verified(self) -> Result<(File, u64), ChecksumError> {
         if !has_sha256(self.size) {
-            return Err(format!("sha256 checksum not found [bytes: {}]", self.size));
+            return Err(ChecksumError::Missing { bytes: self.size });
         }
         let received = self.digest.finish();
         if received.as_ref() != self.tail {
-            let (expected, received) = (hex::encode(&self.tail), hex::encode(received));
-            return Err(format!(
-                "expected sha256 {expected}, got {received}: save it again"
-            ));
+            return Err(ChecksumError::Wrong {
+                expected: self.tail,
+                received: received.as_ref().to_vec(),
+            });
         }
         Ok((self.file, self.size))
     }
@@ -99,14 +114,11 @@ mod tests {
                 .map(|(file, _)| file.metadata().unwrap().len())
         };
         for size in [1, 31, 32, 33, 4096, 4100, 5000] {
-            assert_eq!(download(&content, size), Ok(4128));
+            assert_eq!(download(&content, size).unwrap(), 4128);
             let mut corrupt = content.clone();
             corrupt[4095] ^= 1;
-            assert!(
-                download(&corrupt, size)
-                    .unwrap_err()
-                    .starts_with("expected sha256")
-            );
+            let error = download(&corrupt, size).unwrap_err();
+            assert!(matches!(error, ChecksumError::Wrong { .. }));
         }
     }
 }
