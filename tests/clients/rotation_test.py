@@ -68,7 +68,7 @@ class Rotation(unittest.TestCase):
 
         def issue():
             hosts[0].etcd("cert", "issue", "kube", "--for", "kubernetes", "--out", kube)
-            hosts[0].etcd("cert", "issue", "patroni", "--for", "patroni", "--prefix", "/service/", "--out", patroni)
+            hosts[0].etcd("cert", "issue", "patroni", "--for", "json", "--prefix", "/service/", "--out", patroni)
 
         issue()
         endpoints = ",".join(f"https://127.0.0.1:{host.client_port}" for host in hosts)

@@ -266,12 +266,23 @@ fn a_rollback_is_refused_while_a_drop_in_sets_a_watchdog() {
 }
 
 #[test]
+fn a_rollback_to_a_release_before_the_oldest_is_refused_before_any_change() {
+    let (host, member) = (Host::new(), used_member());
+    host.write(SETTINGS, &setting(&member));
+    host.run_as_service(&member);
+    let advice = "roll every host back to 0.7.0 first";
+    host.package("rollback 3.7.1+rs0.6.0.20270101000000", advice);
+    assert_eq!(fs::read_to_string(host.path(DROP_IN)).unwrap(), "");
+    assert_eq!(member.ctl_ok(&["get", "a"]), "a\n1\n");
+}
+
+#[test]
 fn a_rollback_converts_the_configured_directory_in_place() {
     let (host, mut member) = (Host::new(), used_member());
     host.write(SETTINGS, &setting(&member));
     member.terminate();
     let converted = member.data_dir().join("member/state.redb.before-migrate");
-    host.package("rollback 3.7.1+rs0.3.0", "");
+    host.package("rollback 3.7.5+rs0.7.0.20270105140027", "");
     host.package("rollback 3.5.16-4 --dry-run", "");
     assert!(!converted.exists());
     for _ in 0..2 {

@@ -210,7 +210,7 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
 
     a.rejects("cert issue web", "--prefix or --admin");
     a.converges("cert issue web --prefix /web/");
-    b.converges("cert issue db --for patroni --prefix /db/");
+    b.converges("cert issue db --for json --prefix /db/");
     b.converges("cert issue alice --for browser --admin --valid-for 2d");
     a.rejects("cert issue db --for json", "--reset-password");
     assert_eq!(

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use etcd_base::types::BoxError;
 use etcd_platform::net::Url;
 
 #[derive(Parser)]
@@ -93,7 +94,14 @@ pub(super) enum Format {
 
 #[derive(Subcommand)]
 pub(super) enum PackageCommand {
-    /// After unpacking: keep the settings of the previous unit
+    /// After unpacking: create the settings, the directories, the tmpfiles.d rules and the presets
+    SetUp,
+    /// For make install: copy the presets, in the form that suits this host's systemd
+    Presets {
+        source: PathBuf,
+        destination: PathBuf,
+    },
+    /// After set-up: keep the settings of the previous unit
     Install {
         /// Restart the members that run the previous program
         #[arg(long)]
@@ -102,7 +110,12 @@ pub(super) enum PackageCommand {
         #[arg(long)]
         start: bool,
     },
-    /// Prepare the host for upstream etcd or an earlier release
+    /// After install: restart the other services, and start those that a removal has stopped
+    Resume {
+        /// The first argument of postinst
+        action: String,
+    },
+    /// Prepare the host for upstream etcd, or refuse a release that is too old
     Rollback {
         /// The version of that package
         version: String,
@@ -110,14 +123,26 @@ pub(super) enum PackageCommand {
         #[arg(long)]
         unpacked: bool,
     },
-    /// Keep the distribution's etcd from starting empty if it is installed later
+    /// Stop the services, and keep the distribution's etcd from starting empty later
     Remove {
         /// Expect Fedora's package instead of Debian's
         #[arg(long)]
         rpm: bool,
     },
-    /// Print those of the units that the package may stop or restart
+    /// For the %postun of 0.7.0: print those of the units that the package may restart
     Owned { units: Vec<String> },
+    /// Run a scriptlet of the .rpm
+    #[command(subcommand)]
+    Rpm(Scriptlet),
+}
+
+/// `count` is rpm's argument: the number of etcd packages that remain installed.
+#[derive(Subcommand)]
+pub(super) enum Scriptlet {
+    Triggerprein { rpm_pid: u32 },
+    Post { count: u32 },
+    Preun { count: u32 },
+    Posttrans,
 }
 
 #[derive(Subcommand)]
@@ -525,7 +550,6 @@ pub(super) enum ClientKind {
     /// Also PKCS#12, for the console
     Browser,
     /// A certificate without a common name, and a password: for the JSON API and Patroni
-    #[value(alias = "patroni")]
     Json,
     /// The root role and a kubeadm configuration, for kube-apiserver
     Kubernetes,
@@ -594,14 +618,15 @@ pub(super) fn host(text: &str) -> Result<String, String> {
     }
 }
 
-fn metrics_url(text: &str) -> Result<String, String> {
+fn metrics_url(text: &str) -> Result<String, BoxError> {
     let url = match text.trim_start_matches(':').parse::<u16>() {
         Ok(port) => format!("http://0.0.0.0:{port}"),
         Err(_) if text.contains("://") => text.to_owned(),
         Err(_) => format!("http://{text}"),
     };
     let url = Url::parse(&url)?;
-    url.address().map(|_| url.to_string())
+    url.address()?;
+    Ok(url.to_string())
 }
 
 #[cfg(test)]
@@ -692,11 +717,8 @@ mod tests {
         assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
         assert_eq!(host("[2001:DB8:0::1]").as_deref(), Ok("2001:db8::1"));
         assert_eq!(host("N1.example").as_deref(), Ok("n1.example"));
-        assert_eq!(metrics_url("2381").as_deref(), Ok("http://0.0.0.0:2381"));
-        assert_eq!(
-            metrics_url("[::1]:2381").as_deref(),
-            Ok("http://[::1]:2381")
-        );
+        assert_eq!(metrics_url("2381").unwrap(), "http://0.0.0.0:2381");
+        assert_eq!(metrics_url("[::1]:2381").unwrap(), "http://[::1]:2381");
         assert!(
             ["0", "-1h", "0d", "d", "5"]
                 .iter()

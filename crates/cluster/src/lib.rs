@@ -87,7 +87,10 @@ pub fn main() -> ExitCode {
     });
     // A name lookup that hangs must not delay the exit.
     runtime.shutdown_background();
-    host.report.finish(outcome)
+    let veto = outcome.as_ref().err().and_then(|it| it.downcast_ref());
+    let veto_status = veto.map(package::Veto::exit_status);
+    let status = host.report.finish(outcome);
+    veto_status.map_or(status, ExitCode::from)
 }
 
 fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + '_>> {

@@ -5,13 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use etcd_base::disk::parent_of;
 use etcd_config::host_root;
 use etcd_config::replacement::{
     DEBIAN_UNIT, DROP_IN, ENVIRONMENT_FILES, FEDORA_UNIT, Installation, VENDOR_UNIT,
 };
-use etcd_pki::files::{self, FileAccess};
+use etcd_pki::files;
 
+use super::disk;
 use crate::host::service::{has_systemd, systemctl};
 use crate::host::{Host, Outcome};
 use crate::report::say;
@@ -22,9 +22,9 @@ pub(super) const STATE: &str = "/var/lib/etcd-package";
 /// `etcd.service` does not start while this exists.
 pub(super) const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
 /// The directory that keeps the operator's replaced files until the package is removed.
-const KEPT: &str = "/var/lib/etcd-package.kept";
+pub(super) const KEPT: &str = "/var/lib/etcd-package.kept";
 pub(super) const PROGRAM: &str = "/usr/bin/etcd";
-const OWN_UNIT: &str = "/etc/systemd/system/etcd.service";
+pub(super) const OWN_UNIT: &str = "/etc/systemd/system/etcd.service";
 /// Overrides the packaged unit. It is a copy of the previous one if it starts with [`COPY_HEADER`].
 const LOCAL_UNIT: &str = "/usr/local/lib/systemd/system/etcd.service";
 const COPY_HEADER: &[u8] = b"# Temporary copy by the etcd package";
@@ -75,8 +75,29 @@ pub(super) fn installation_before_rollback(host: &Host) -> Outcome<Installation>
 /// Returns the evidence of an unpackaged etcd that `preinst` found during a first installation, if
 /// any.
 pub(super) fn other_etcd(host: &Host) -> Outcome<Option<String>> {
-    let kind = files::read_text(&host.path(STATE).join("kind"))?.unwrap_or_default();
-    Ok(kind.trim().strip_prefix("other ").map(str::to_owned))
+    Ok(kind(host)?.strip_prefix("other ").map(str::to_owned))
+}
+
+/// Whether `preinst` found no etcd at all.
+pub(super) fn was_empty(host: &Host) -> Outcome<bool> {
+    Ok(kind(host)? == "empty")
+}
+
+/// The record of `preinst`: the kind of host, and after a space any evidence of another etcd.
+fn kind(host: &Host) -> Outcome<String> {
+    let record = files::read_text(&host.path(STATE).join("kind"))?;
+    Ok(record.unwrap_or_default().trim().to_owned())
+}
+
+/// The paths in one of the lists that `preinst` keeps until the package is removed.
+pub(super) fn kept_list(host: &Host, name: &str) -> Outcome<Vec<String>> {
+    let list = files::read_text(&host.path(KEPT).join(name))?.unwrap_or_default();
+    Ok(list.lines().map(str::to_owned).collect())
+}
+
+/// Whether a path existed before the first installation, on a host with another etcd.
+pub(super) fn was_there_before(host: &Host, path: &str) -> Outcome<bool> {
+    Ok(kept_list(host, "existing")?.iter().any(|it| it == path))
 }
 
 /// Whether the first installation found another etcd.
@@ -85,9 +106,7 @@ pub(super) fn had_other_etcd(host: &Host) -> bool {
 }
 
 pub(super) fn is_kept(host: &Host, path: &str) -> bool {
-    host.path(&format!("{KEPT}{path}"))
-        .symlink_metadata()
-        .is_ok()
+    disk::is_present(&host.path(&format!("{KEPT}{path}")))
 }
 
 /// The paths at which this package, or the one that it replaces or that replaces it, has its
@@ -155,10 +174,8 @@ pub(super) async fn without_previous_unit(
     if host.is_dry_run() {
         return command.await;
     }
-    let (unit, inactive) = (
-        host.path(LOCAL_UNIT),
-        host.path(&format!("{LOCAL_UNIT}.inactive")),
-    );
+    let unit = host.path(LOCAL_UNIT);
+    let inactive = files::with_suffix(&unit, ".inactive");
     if files::read(&unit)?.is_some_and(|it| it.starts_with(COPY_HEADER)) {
         files::rename(&unit, &inactive)?;
     }
@@ -185,13 +202,14 @@ pub(super) async fn block_starts(host: &Host) -> Outcome {
     }
     host.step(
         "keep etcd.service from starting until the installation has finished",
-        async { write(host, UNFINISHED, "") },
+        async { disk::write(host, &host.path(UNFINISHED), "", 0o644) },
     )
     .await
 }
 
 pub(super) fn forget(host: &Host) -> Outcome {
-    let (state, obsolete) = (host.path(STATE), host.path(&format!("{STATE}.obsolete")));
+    let state = host.path(STATE);
+    let obsolete = files::with_suffix(&state, ".obsolete");
     if !host.is_dry_run() && state.exists() {
         // Rename first to make the removal atomic: a subset of the files would describe a unit that
         // never existed.
@@ -213,25 +231,16 @@ pub(super) async fn write_drop_in(host: &Host, contents: &str) -> Outcome {
             .await?;
         } else {
             let what = format!("keep the member's data directory and settings with {DROP_IN}");
-            host.step(what, async { write(host, DROP_IN, contents) })
+            host.step(what, async { disk::write(host, &path, contents, 0o644) })
                 .await?;
         }
     }
     reload(host).await
 }
 
-async fn reload(host: &Host) -> Outcome {
+pub(super) async fn reload(host: &Host) -> Outcome {
     if has_systemd(host) && !host.is_dry_run() {
         systemctl(&["daemon-reload"]).await?;
     }
-    Ok(())
-}
-
-fn write(host: &Host, path: &str, contents: &str) -> Outcome {
-    let (path, access) = (host.path(path), FileAccess::of(&host.path("/etc"))?);
-    if !parent_of(&path).exists() {
-        files::create_directory(parent_of(&path), access.with_mode(0o755))?;
-    }
-    files::write(&path, contents, access.with_mode(0o644))?;
     Ok(())
 }

@@ -12,6 +12,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::former::{self, PROGRAM, STATE};
+use super::release;
 use super::running::{self, INSTANCES, MainProcess};
 use crate::data;
 use crate::host::service::{self, MEMBER, has_systemd, systemctl};
@@ -26,6 +27,11 @@ const READ_PAUSE: Duration = Duration::from_millis(300);
 const GUIDE: &str = "/usr/share/doc/etcd-server/migration.md";
 
 pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outcome {
+    let installation = Box::pin(install(host, may_restart, may_start));
+    former::without_previous_unit(host, installation).await
+}
+
+async fn install(host: &Host, may_restart: bool, may_start: bool) -> Outcome {
     let other = former::other_etcd(host)?;
     if let Some(other) = other.as_ref().filter(|_| !former::is_unfinished(host)) {
         host.report.note(format!(
@@ -246,6 +252,10 @@ async fn restart(host: &Host, unit: &str, config: &Config) -> Outcome {
             format!("policy-rc.d forbids a restart. {later}"),
         );
     }
+    // The check of the turn below reports data or credentials that cannot be read.
+    if let Ok(Some(conflict)) = Box::pin(release::find_conflict(host, config)).await {
+        return defer(host, unit, conflict);
+    }
     // A cluster without a quorum may need hosts that are upgraded after this one, so that restart
     // is not waited for.
     let is_serving =
@@ -397,6 +407,13 @@ async fn start(host: &Host) -> Outcome {
         Ok(next) if running::runs_other_program(host, &next) => return Ok(()),
         next => next.ok().map(|it| it.config),
     };
+    // The start reports data or credentials that cannot be read.
+    if let Some(config) = &config
+        && let Ok(Some(conflict)) = Box::pin(release::find_conflict(host, config)).await
+    {
+        let note = format!("{MEMBER} was not started: {conflict}");
+        return Ok(host.report.note(note));
+    }
     let is_waited_for =
         !config.as_ref().is_some_and(awaits_other_members) && !service::is_started(MEMBER).await?;
     let is_waited_for = match &config {

@@ -5,26 +5,41 @@
 //! never moved, and a running member is stopped only after every check has passed. Each command can
 //! be repeated after an interruption.
 
+mod disk;
 mod former;
 mod install;
+mod release;
 mod rollback;
+mod rpm;
 mod running;
+mod set_up;
+mod units;
 
 use crate::arguments::PackageCommand;
 use crate::host::{Host, Outcome};
 pub use former::run_previous_program;
+pub(crate) use rpm::Veto;
 pub(crate) use running::{has_other_etcd, is_restart_pending};
 
 pub(crate) async fn run(host: &Host, command: PackageCommand) -> Outcome {
     match command {
-        PackageCommand::Install { restart, start } => {
-            former::without_previous_unit(host, Box::pin(install::run(host, restart, start))).await
-        }
+        PackageCommand::Install { restart, start } => install::run(host, restart, start).await,
         PackageCommand::Rollback { version, unpacked } => {
-            former::without_previous_unit(host, Box::pin(rollback::run(host, &version, unpacked)))
-                .await
+            rollback::run(host, &version, unpacked).await
         }
         PackageCommand::Remove { rpm } => rollback::remove(host, rpm).await,
-        PackageCommand::Owned { units } => running::print_owned(host, units).await,
+        PackageCommand::Owned { units } => {
+            let owned = units::owned(host, &units).await?;
+            owned.iter().for_each(|unit| host.report.line(unit));
+            Ok(())
+        }
+        _ if host.is_dry_run() => Err("this command has no dry run".into()),
+        PackageCommand::SetUp => set_up::run(host).await,
+        PackageCommand::Presets {
+            source,
+            destination,
+        } => set_up::write_presets(host, &source, &destination).await,
+        PackageCommand::Resume { action } => units::resume(host, &action).await,
+        PackageCommand::Rpm(scriptlet) => Box::pin(rpm::run(host, scriptlet)).await,
     }
 }

@@ -1,4 +1,4 @@
-//! The replacement of this package by upstream etcd or an earlier release, and its removal.
+//! The replacement of this package by upstream etcd, and its removal.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -11,33 +11,43 @@ use etcd_datadir::migration::{NEWEST, OLDEST};
 use etcd_storage::store::{Store, locate};
 use tokio::process::Command;
 
-use super::former;
 use super::running::{self, INSTANCES, MainProcess};
+use super::{former, release, units};
 use crate::data;
 use crate::host::service::{self, MEMBER, SOCKET, has_systemd};
 use crate::host::{Host, Outcome};
 use crate::membership::stop_check;
 use crate::peers::PeerPorts;
 
-const FEDORA_SETTINGS: &str = "/etc/etcd/etcd.conf";
+pub(super) const FEDORA_SETTINGS: &str = "/etc/etcd/etcd.conf";
 
+/// Prepares the host for the package of that version. Another release of this server needs nothing,
+/// because it checks and restarts the members itself.
 pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcome {
-    let (former, current) = (
-        former::installation_before_rollback(host)?,
-        Installation::current(&host.root),
-    );
-    let is_upstream = !version.contains("+rs");
+    if version.contains(release::SEPARATOR) {
+        return Ok(release::require_supported(version)?);
+    }
+    let preparation = Box::pin(prepare(host, version, is_unpacked));
+    former::without_previous_unit(host, preparation).await?;
+    units::stop_additions(host).await;
+    Ok(())
+}
+
+async fn prepare(host: &Host, version: &str, is_unpacked: bool) -> Outcome {
+    let former = former::installation_before_rollback(host)?;
     let old = match former.service(MEMBER) {
         Ok(old) => old,
         // Upstream etcd may accept what this one rejects, and gets its unit back.
-        Err(_) if former.is_upstream() && is_upstream => return Ok(()),
+        Err(_) if former.is_upstream() => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    let mut installations = vec![match (is_unpacked, is_upstream) {
-        (true, _) => current.clone(),
-        (false, true) => current.clone().with(VENDOR_UNIT, DEBIAN_UNIT),
-        (false, false) => current.clone().with_earlier_unit(),
-    }];
+    let current = Installation::current(&host.root);
+    let next = if is_unpacked {
+        current.clone()
+    } else {
+        current.clone().with(VENDOR_UNIT, DEBIAN_UNIT)
+    };
+    let mut installations = vec![next.clone()];
     // If dpkg is interrupted, this package's unit stays.
     installations.extend((!is_unpacked && !former::is_unfinished(host)).then_some(current));
     // Write the drop-in before converting. After an interruption, upstream etcd then refuses the
@@ -50,10 +60,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
         running::require_persistence(&old)?;
     }
     for unit in running::expand(host, [INSTANCES]).await? {
-        let instance = former.service(&unit)?;
-        if !running::runs_other_program(host, &instance)
-            && (is_upstream || !instance.fits_earlier_sandbox())
-        {
+        if !running::runs_other_program(host, &former.service(&unit)?) {
             return Err(format!(
                 "{unit} would not keep its data under that package: stop it, give it a unit of its own, and for upstream etcd convert \
                  its data with etcdutl migrate --to"
@@ -61,9 +68,13 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
             .into());
         }
     }
-    if is_upstream && is_affected {
-        let next = installations.swap_remove(0).with(DROP_IN, drop_in);
-        if next.service(MEMBER)?.unit.has_watchdog {
+    if is_affected {
+        if next
+            .with(DROP_IN, drop_in)
+            .service(MEMBER)?
+            .unit
+            .has_watchdog
+        {
             return Err("upstream etcd does not feed a watchdog: remove WatchdogSec= from the drop-ins of etcd.service".into());
         }
         Box::pin(convert(host, old, process, version, is_unpacked)).await?;
@@ -72,6 +83,8 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
 }
 
 pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
+    units::stop_additions(host).await;
+    units::stop_members(host).await;
     let current = Installation::current(&host.root);
     let old = current.service(MEMBER);
     let mut members = old.iter().map(|it| &it.config.member);

@@ -2,7 +2,6 @@
 //! serve.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use etcd_base::disk::RealDisk;
@@ -12,6 +11,7 @@ use etcd_config::table::OPTIONS;
 use etcd_storage::store::{database_path, locate};
 use procfs::process::{FDTarget, Process};
 
+use super::disk::{self, is_same_file};
 use super::former::{self, PROGRAM, STATE};
 use crate::host::service::{MEMBER, has_systemd, property, systemctl};
 use crate::host::{Host, Outcome};
@@ -113,28 +113,18 @@ pub(crate) async fn has_other_etcd(host: &Host) -> Outcome<bool> {
                 .flatten()
                 .any(|descriptor| is_wal(descriptor.target))
     };
-    let mut nested = host
-        .path("/var/lib/etcd")
-        .read_dir()
-        .into_iter()
-        .flatten()
-        .flatten();
+    let mut nested = disk::entries(&host.path("/var/lib/etcd"));
     Ok(Installation::current(&host.root).is_upstream()
         || former::has_own_unit(host)
         || ["/etc/kubernetes/manifests/etcd.yaml", "/usr/local/bin/etcd"]
             .map(|path| host.path(path))
             .iter()
             .any(|path| path.exists() && !is_same_file(path, &host.path(PROGRAM)))
-        || nested.any(|entry| entry.path().join("member").exists())
+        || nested.any(|entry| entry.join("member").exists())
         || has_systemd(host)
             && procfs::process::all_processes()?
                 .flatten()
                 .any(|process| is_other_member(&process)))
-}
-
-fn is_same_file(a: &Path, b: &Path) -> bool {
-    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-    identity(a).is_some_and(|it| Some(it) == identity(b))
 }
 
 /// Whether a unit is known to run an etcd that no package owns, such as that of a tarball.
@@ -200,31 +190,6 @@ pub(super) async fn expand(
         );
     }
     Ok(expanded.into_iter().collect())
-}
-
-/// Prints the units whose file or program is the package's. An operator's unit can have the same
-/// name.
-pub(super) async fn print_owned(host: &Host, units: Vec<String>) -> Outcome {
-    for unit in expand(host, units).await? {
-        let file = property(&unit, "FragmentPath").await?;
-        let file = file.trim_start_matches("/usr");
-        let service = unit
-            .replace(".timer", ".service")
-            .replace(".socket", ".service");
-        let is_ours = |it: MainProcess| {
-            it.is_current(host)
-                || it.is_packaged(host).unwrap_or(false) && !former::is_kept(host, PROGRAM)
-        };
-        if file.starts_with("/lib/") && !former::is_kept(host, file)
-            || property(&service, "ExecStart")
-                .await?
-                .contains("/usr/libexec/etcd/")
-            || MainProcess::of(host, &service).await?.is_some_and(is_ours)
-        {
-            host.report.line(unit);
-        }
-    }
-    Ok(())
 }
 
 /// Whether Debian's `policy-rc.d` lets packages take an action.
