@@ -1,6 +1,7 @@
 //! The member's data directory. Data is only ever renamed or copied.
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,26 +9,35 @@ use std::sync::Arc;
 use super::host::Outcome;
 use super::plan::Steps;
 use crate::host::service::{self, MEMBER};
-use etcd_base::disk::{REBUILD, RealDisk, parent_of};
+use etcd_base::disk::{RealDisk, parent_of};
+use etcd_base::types::BoxError;
 use etcd_config::Config;
 use etcd_datadir::migration::{StoredMember, summarize, summarize_database};
 use etcd_pki::files::{self, FileAccess};
 use etcd_storage::store::StoreError;
-use etcd_storage::wal;
+use etcd_storage::wal::{self, WalError};
 
 /// Reads the member's identity and membership from its data. Returns `None` if the member has no
 /// data.
 pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
-    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    summarize_log(config).map_err(|error| unreadable(config, error))
+}
+
+fn summarize_log(config: &Config) -> Outcome<Option<StoredMember>> {
+    let member_dir = config.member.member_dir();
+    let wal_dir = config.member.wal_dir();
     let read = || summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max());
     // A running member may delete a file while it is being read.
-    let summary = read().or_else(|_| read());
-    Ok(summary.map_err(|error| {
-        format!(
-            "cannot read the membership in {}: {error}",
-            member_dir.display()
-        )
-    })?)
+    read().or_else(|_| read())
+}
+
+fn unreadable(config: &Config, cause: impl Display) -> BoxError {
+    let member_dir = config.member.member_dir();
+    format!(
+        "cannot read the membership in {}: {cause}",
+        member_dir.display()
+    )
+    .into()
 }
 
 /// `None`: the member has no readable WAL.
@@ -41,11 +51,12 @@ pub(super) fn last_entry(config: &Config) -> Option<(u64, u64)> {
 
 /// Like [`stored`], also for a stopped member with a corrupt WAL.
 pub(super) fn salvaged(config: &Config) -> Outcome<Option<StoredMember>> {
-    let error = match stored(config) {
+    let error = match summarize_log(config) {
+        Ok(stored) => return Ok(stored),
         Err(error) => error,
-        stored => return stored,
     };
-    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let member_dir = config.member.member_dir();
+    let wal_dir = config.member.wal_dir();
     let read = summarize_database(
         Arc::new(RealDisk),
         &member_dir,
@@ -63,10 +74,14 @@ pub(super) fn salvaged(config: &Config) -> Outcome<Option<StoredMember>> {
             wal_dir.display()
         ),
     };
-    let cause = error.to_string();
-    let cause = cause.strip_suffix(REBUILD).unwrap_or(&cause);
-    let cause = cause.trim_end_matches(", then ").trim_end_matches(", or ");
-    Ok(Some(read.map_err(|_| format!("{cause}. {advice}"))?))
+    // The WAL's own advice is to run the command that has just failed.
+    let cause = match error.downcast_ref::<WalError>() {
+        Some(error @ WalError::Corrupt { .. }) => error.without_remedy() + ": check the disk",
+        Some(error) => error.without_remedy(),
+        None => error.to_string(),
+    };
+    let read = read.map_err(|_| unreadable(config, format_args!("{cause}. {advice}")));
+    read.map(Some)
 }
 
 /// The member's directory and, if it is elsewhere, that of its WAL, which comes first.

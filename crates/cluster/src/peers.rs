@@ -18,9 +18,7 @@ use etcd_config::{SETTINGS_FILE, ServiceConfig};
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_doctor::seconds_now;
-use etcd_member::node::{
-    ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand, dependent_voters, partner_can_continue,
-};
+use etcd_member::node::{ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand, dependent_voters};
 use etcd_pki::names;
 use etcd_platform::net::{
     ConnectError, ConnectErrorKind, ForwardProxies, HttpClient, HttpOptions, Url,
@@ -44,6 +42,16 @@ pub(super) struct PeerPorts {
     /// Why a member has withheld its report.
     pub(super) refusal: OnceLock<String>,
     pub(super) timeout: Duration,
+}
+
+/// Why a member has made no linearizable read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProbeError {
+    #[error("{}", .0.text)]
+    Unreachable(ConnectError),
+    /// The body of the member's response.
+    #[error("{}", String::from_utf8_lossy(.0).trim())]
+    Rejected(Bytes),
 }
 
 fn client(options: HttpOptions, variables: &[(String, String)]) -> HttpClient {
@@ -119,9 +127,9 @@ impl PeerPorts {
         })?;
         match response.status() {
             StatusCode::OK => Ok(String::from_utf8_lossy(response.body()).into_owned()),
-            StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST => Err(
-                "this host's member runs upstream etcd or an earlier release: restart it".into(),
-            ),
+            StatusCode::NOT_FOUND => {
+                Err("this host's member runs upstream etcd: restart it".into())
+            }
             _ => Err(String::from_utf8_lossy(response.body()).trim().into()),
         }
     }
@@ -160,26 +168,22 @@ impl PeerPorts {
     }
 
     /// Has a member make a linearizable read. Returns how many seconds its clock is ahead.
-    pub(super) async fn probe(&self, member: &Member) -> Result<f64, String> {
+    pub(super) async fn probe(&self, member: &Member) -> Result<f64, ProbeError> {
         let sent = seconds_now();
-        let response = self
-            .get(member, "/downgrade/enabled")
-            .await
-            .map_err(|error| error.text)?;
+        let response = self.get(member, "/downgrade/enabled").await;
+        let response = response.map_err(ProbeError::Unreachable)?;
         if response.status().is_success() {
             return Ok(clock_ahead(&response, sent).unwrap_or(0.0));
         }
-        Err(String::from_utf8_lossy(response.body()).trim().to_owned())
+        Err(ProbeError::Rejected(response.into_body()))
     }
 
     /// Like [`Self::probe`]. etcd 3.4 offers no read on its peer port, so it counts as healthy if
     /// it responds.
-    pub(super) async fn probe_any_version(&self, member: &Member) -> Result<f64, String> {
+    pub(super) async fn probe_any_version(&self, member: &Member) -> Result<f64, ProbeError> {
         let sent = seconds_now();
-        let response = self
-            .get(member, "/version")
-            .await
-            .map_err(|error| error.text)?;
+        let response = self.get(member, "/version").await;
+        let response = response.map_err(ProbeError::Unreachable)?;
         if version_field(&response, "etcdserver").is_some_and(|it| it.starts_with("3.4.")) {
             return Ok(clock_ahead(&response, sent).unwrap_or(0.0));
         }
@@ -213,16 +217,8 @@ impl PeerPorts {
         Ok((report, ahead))
     }
 
-    /// See [`partner_can_continue`].
-    pub(super) async fn has_standby(&self, stored: &StoredMember, is_eligible: bool) -> bool {
-        let Some(metadata) = self.metadata else {
-            return false;
-        };
-        partner_can_continue(self.http.clone(), stored, metadata, is_eligible).await
-    }
-
     /// See [`dependent_voters`]. Empty unless a report has been withheld, because reports tell
-    /// more.
+    /// more. That happens while this host runs upstream etcd, which has no proof of membership.
     pub(super) async fn dependents(&self, stored: &StoredMember) -> Vec<u64> {
         match self.metadata.filter(|_| self.refusal.get().is_some()) {
             Some(metadata) => Box::pin(dependent_voters(self.http.clone(), stored, metadata)).await,
@@ -263,12 +259,8 @@ impl PeerPorts {
         let asked = stored.membership.members().map(|member| {
             Box::pin(async move {
                 self.probe(member).await?;
-                let response = self
-                    .get(member, "/members")
-                    .await
-                    .map_err(|error| error.text)?;
-                serde_json::from_slice::<Vec<Member>>(response.body())
-                    .map_err(|error| error.to_string())
+                let response = self.get(member, "/members").await?;
+                Outcome::<Vec<Member>>::Ok(serde_json::from_slice(response.body())?)
             })
         });
         let asked: Vec<_> = asked.collect();

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::net::IpAddr;
 
 use futures_util::future::join_all;
 
 use crate::api::{self, Api, label};
 use crate::arguments::{self, Authorities, Identity, TokenSource};
 use crate::data;
-use crate::host::network::{authority, authority_of, is_loopback, reach};
+use crate::host::network::{OwnAddressError, authority, authority_of, is_loopback, reach};
 use crate::host::{Host, Outcome};
 use crate::plan::Steps;
 use etcd_config::Config;
@@ -115,7 +116,7 @@ impl Identity {
     pub(crate) fn details(
         &self,
         config: &Config,
-        detect: impl FnOnce() -> Result<String, String>,
+        detect: impl FnOnce() -> Result<IpAddr, OwnAddressError>,
     ) -> Outcome<HostDetails> {
         let advertised = config.cluster.advertise_peer_urls.first().map(Url::host);
         let configured = advertised.filter(|host| {
@@ -127,7 +128,7 @@ impl Identity {
             .or(configured.and_then(|host| arguments::host(host).ok()))
         {
             Some(address) => address,
-            None => detect()?,
+            None => detect()?.to_string(),
         };
         let name = self.name.as_ref().unwrap_or(&config.member.name);
         let name = arguments::name(name)

@@ -226,7 +226,7 @@ fn password(output: &CredentialDirectory, is_new: bool) -> Outcome<String> {
         .text(PASSWORD)?
         .filter(|it| !is_new && !it.trim().is_empty())
     {
-        return Ok(text.trim_start_matches('\u{feff}').trim().to_owned());
+        return Ok(text.trim().to_owned());
     }
     let password = random_hex();
     output.write(PASSWORD, format!("{password}\n"))?;
@@ -474,7 +474,7 @@ fn companions(
     ];
     let mut companions = vec![(CA, state.registry.server_trust())];
     let password = output.text(PASSWORD)?.unwrap_or_default();
-    let password = password.trim_start_matches('\u{feff}').trim();
+    let password = password.trim();
     match options.kind {
         ClientKind::Pem | ClientKind::Browser => {}
         ClientKind::Json => {

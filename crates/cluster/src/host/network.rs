@@ -1,6 +1,7 @@
 //! This host's addresses, and whether other members' ports are reachable.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
@@ -16,6 +17,36 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 const HOST_ONLY: [&str; 7] = [
     "docker", "br-", "virbr", "podman", "cni", "flannel", "lxdbr",
 ];
+
+/// Why this host has no address for a member.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OwnAddressError {
+    #[error("cannot list this host's addresses ({0}): pass --address")]
+    Interfaces(nix::Error),
+    #[error("this host has no network address: pass --address")]
+    Missing,
+    /// Each address with the name of its interface.
+    #[error(
+        "this host has several addresses; pass the one that the other members should use:{}",
+        choices(.0)
+    )]
+    Ambiguous(Vec<(IpAddr, String)>),
+    #[error("there is no route to {}", .0.join(" or "))]
+    NoRoute(Vec<String>),
+    #[error("{address} does not lead to this host ({source}): correct --address")]
+    Unreachable { address: String, source: io::Error },
+    #[error(
+        "{address} does not lead to this host (another host accepts the connection): correct \
+         --address"
+    )]
+    Foreign { address: String },
+}
+
+fn choices(candidates: &[(IpAddr, String)]) -> String {
+    let lines = candidates.iter();
+    let lines = lines.map(|(address, name)| format!("\n  --address {address}    ({name})"));
+    lines.collect()
+}
 
 /// `host:port`, with brackets around an IPv6 address.
 pub(crate) fn authority(host: &str, port: &str) -> String {
@@ -40,9 +71,8 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 }
 
 /// The only address at which other hosts can reach this one. IPv6 only counts if there is no IPv4.
-pub(crate) fn only_address() -> Result<String, String> {
-    let interfaces = getifaddrs()
-        .map_err(|error| format!("cannot list this host's addresses ({error}): pass --address"))?;
+pub(crate) fn only_address() -> Result<IpAddr, OwnAddressError> {
+    let interfaces = getifaddrs().map_err(OwnAddressError::Interfaces)?;
     let usable = interfaces.filter_map(|it| {
         let is_host_only = HOST_ONLY
             .iter()
@@ -68,23 +98,17 @@ pub(crate) fn only_address() -> Result<String, String> {
     if candidates.iter().any(|(address, _)| address.is_ipv4()) {
         candidates.retain(|(address, _)| address.is_ipv4());
     }
-    let choice = |(address, interface): &(IpAddr, String)| {
-        format!("\n  --address {address}    ({interface})")
-    };
-    match &candidates[..] {
-        [] => Err("this host has no network address: pass --address".to_owned()),
-        [(address, _)] => Ok(address.to_string()),
-        several => Err(format!(
-            "this host has several addresses; pass the one that the other members should use:{}",
-            several.iter().map(choice).collect::<String>()
-        )),
+    match candidates[..] {
+        [] => Err(OwnAddressError::Missing),
+        [(address, _)] => Ok(address),
+        _ => Err(OwnAddressError::Ambiguous(candidates)),
     }
 }
 
 /// Resolves `host:port` to socket addresses.
-async fn socket_addresses(address: &str) -> Result<Vec<SocketAddr>, String> {
-    match Address::parse(address)? {
-        Address::Tcp(host, port) => resolve(&host, port).await.map_err(|it| it.to_string()),
+async fn socket_addresses(address: &str) -> io::Result<Vec<SocketAddr>> {
+    match Address::parse(address).map_err(io::Error::other)? {
+        Address::Tcp(host, port) => resolve(&host, port).await,
         Address::Unix(_) => Ok(Vec::new()),
     }
 }
@@ -135,42 +159,40 @@ pub(crate) async fn listen(address: &str, remotes: &[String]) -> Option<TcpListe
 }
 
 /// Fails unless a member could listen on `host:port`.
-pub(crate) async fn require_free(address: &str) -> Result<(), String> {
+pub(crate) async fn require_free(address: &str) -> io::Result<()> {
     let resolved = socket_addresses(address).await?;
-    TcpListener::bind(&resolved[..])
-        .map(drop)
-        .map_err(|error| error.to_string())
+    TcpListener::bind(&resolved[..]).map(drop)
 }
 
 /// Fails unless `host:port` leads to this host.
-pub(crate) async fn require_own(address: &str) -> Result<(), String> {
-    let reject = |reason: &dyn std::fmt::Display| {
-        format!("{address} does not lead to this host ({reason}): correct --address")
+pub(crate) async fn require_own(address: &str) -> Result<(), OwnAddressError> {
+    let unreachable = |source| OwnAddressError::Unreachable {
+        address: address.to_owned(),
+        source,
     };
-    let resolved = socket_addresses(address)
-        .await
-        .map_err(|error| reject(&error))?;
+    let resolved = socket_addresses(address).await.map_err(unreachable)?;
     if resolved.iter().any(|it| is_local(it.ip())) {
         return Ok(());
     }
     let listener = listen(address, &[address.to_owned()]).await;
-    reach(&[format!("https://{address}")])
-        .await
-        .map_err(|error| reject(&error))?;
+    let url = format!("https://{address}");
+    reach(&[url]).await.map_err(unreachable)?;
     if listener.is_some_and(|it| it.accept().is_err()) {
-        Err(reject(&"another host accepts the connection"))
-    } else {
-        Ok(())
+        let address = address.to_owned();
+        return Err(OwnAddressError::Foreign { address });
     }
+    Ok(())
 }
 
 /// Connects to the first of a member's URLs that accepts, or returns the last error.
-pub(crate) async fn reach(urls: &[String]) -> Result<(), String> {
-    let mut last = "it has no URL".to_owned();
+pub(crate) async fn reach(urls: &[String]) -> io::Result<()> {
+    let mut last = io::Error::other("it has no URL");
     for url in urls {
-        match dial(&Url::parse(url)?.address()?, None, DIAL_TIMEOUT).await {
+        let url = Url::parse(url).map_err(io::Error::other)?;
+        let address = url.address().map_err(io::Error::other)?;
+        match dial(&address, None, DIAL_TIMEOUT).await {
             Ok(_) => return Ok(()),
-            Err(error) => last = error.to_string(),
+            Err(error) => last = error,
         }
     }
     Err(last)

@@ -1,8 +1,7 @@
 //! The record of this host's latest restore, by which a repeated command resumes it, or does
 //! nothing.
 //!
-//! Earlier releases read and write the same entry, without [`Progress::details`] and
-//! [`Progress::previous`].
+//! Entries that earlier releases have left lack [`Progress::details`] and [`Progress::previous`].
 
 use serde::{Deserialize, Serialize};
 

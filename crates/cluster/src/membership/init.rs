@@ -130,11 +130,7 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
             host.require_all_members().await?;
         }
     }
-    // A provisioning tool may repeat this command during a rolling upgrade, which must not lock out
-    // archivers of an earlier release.
-    let requires_encryption = !recovery_keys.is_empty()
-        && !host.is_encryption_required().await?
-        && (needs_key || !is_configured || !is_serving || !host.has_earlier_archiver().await?);
+    let requires_encryption = !recovery_keys.is_empty() && !host.is_encryption_required().await?;
     let is_alone = stored.is_none_or(|stored| stored.membership.members().count() <= 1);
     if state.is_none() && !options.new_cluster {
         Box::pin(callers::reject(host, &config, &details, replaces_member)).await?;

@@ -7,7 +7,7 @@ use crate::arguments::Join;
 use crate::backup::archiving::{Archiving, ArchivingHost};
 use crate::cert::enrollment::{Enrollment, Inviter, contact, judge};
 use crate::data;
-use crate::host::network::{authority_of, listen, reach, source_address};
+use crate::host::network::{OwnAddressError, authority_of, listen, reach, source_address};
 use crate::host::service::{self, AGENT, MEMBER};
 use crate::host::settings::{
     Changes, INHERITED, METRICS, address_settings, initial_cluster, membership_settings, peer_url,
@@ -102,11 +102,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
             host.require_accessible_pki()?;
             require_unused(&service.config, stored.as_ref())?;
             let source = source_address(&token.addresses).await;
-            let detect = || {
-                source
-                    .map(|it| it.to_string())
-                    .ok_or_else(|| format!("there is no route to {}", token.addresses.join(" or ")))
-            };
+            let detect = || source.ok_or_else(|| OwnAddressError::NoRoute(token.addresses.clone()));
             let details = options.identity.details(&service.config, detect)?;
             let key = host.host_key()?;
             let inviter = preflight(host, &token, &key, &details, replace).await?;

@@ -313,8 +313,10 @@ async fn check_address(config: &Config, details: &HostDetails, is_given: bool) -
         .iter()
         .any(|it| it.host() == url.host());
     if !is_given && was_own && is_foreign(&url) {
-        let candidates =
-            network::only_address().map_or_else(|text| text, |it| format!("pass --address {it}"));
+        let candidates = match network::only_address() {
+            Ok(address) => format!("pass --address {address}"),
+            Err(error) => error.to_string(),
+        };
         return Err(format!(
             "this host no longer has the address {}: {candidates}",
             url.host()

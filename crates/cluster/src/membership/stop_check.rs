@@ -1,8 +1,8 @@
 //! `etcd cluster ok-to-stop`: waits until this host's member can be restarted, for the packages.
 //!
-//! Hosts that upgrade at once must not all see a healthy cluster. Running members of earlier
-//! releases offer no lock on their peer ports, so the voters take turns by the clock of one of
-//! them: each decides only at the start of its own time slot.
+//! Hosts that upgrade at once must not all see a healthy cluster. Upstream members offer no lock
+//! on their peer ports, so the voters take turns by the clock of one of them: each decides only at
+//! the start of its own time slot.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -106,7 +106,6 @@ pub(crate) async fn wait_for_turn(
     loop {
         let reports = async {
             let reports = join_all(voters.iter().map(|it| peers.report(it))).await;
-            // Upgraded members withhold their reports while this one runs an earlier release.
             (reports, peers.dependents(stored).await)
         };
         let (probed, (reports, dependents)) = tokio::join!(

@@ -232,8 +232,7 @@ impl Plan for WitnessPlan {
                 if let Some(credentials) = credentials {
                     steps.change("test the new credentials", credentials.test());
                 }
-                // `Add` changes nothing if the witness exists, and members of 0.2.0+d6e76ab
-                // understand it too.
+                // `Add` changes nothing if the witness exists.
                 let command = WitnessCommand::Add(location.clone());
                 self.set_up(
                     steps,
@@ -328,16 +327,6 @@ pub(crate) async fn judge_stop(
     let Some(other) = voters.iter().find(|it| it.id != own) else {
         return verdict;
     };
-    // An upgraded member withholds its report while this one runs an earlier release, which has no
-    // proof of membership.
-    if peers.refusal.get().is_some() && facts.metrics_of(other.id).is_none() {
-        let is_eligible = facts.leads_with_second_copy(own);
-        return if facts.is_healthy(other.id) && peers.has_standby(stored, is_eligible).await {
-            StopVerdict::Safe
-        } else {
-            StopVerdict::Waiting(vec![other.name.clone()])
-        };
-    }
     // If no report has shown the witness, two voters get the verdict `Impossible`, so wait for the
     // other member's report.
     if verdict == StopVerdict::Impossible && facts.metrics_of(other.id).is_none() {

@@ -49,8 +49,8 @@ pub(crate) async fn plan_fence(
         };
         fence.require_own_claim().await?;
         host.report.warn(format!(
-            "if {name} runs alone and cannot reach the witness, it acknowledges writes until it reads the revocation or, with release \
-             0.2.0+d6e76ab, until it restarts. That cannot be excluded from here: make sure that it is powered off"
+            "if {name} runs alone and cannot reach the witness, it acknowledges writes until it reads the revocation. \
+             That cannot be excluded from here: make sure that it is powered off"
         ));
         let began = Instant::now();
         while began.elapsed() < CLAIM_INTERVAL + CLAIM_MARGIN {
