@@ -17,7 +17,7 @@
   ansible.builtin.include_tasks: run.yml
   vars:
     _etcd_arguments: >-
-      {{ ['cert', 'issue', _etcd_user, '--for', _etcd_kind] + (['--record'] if _etcd_host.can_prune else [])
+      {{ ['cert', 'issue', _etcd_user, '--for', _etcd_kind, '--record']
          + _etcd_application.prefixes | default([], true) | map('regex_replace', '^', '--prefix=') }}
 
 - name: Distribute the credentials

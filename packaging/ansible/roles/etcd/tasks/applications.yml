@@ -22,12 +22,7 @@
   vars:
     _etcd_arguments: "{{ ['cert', 'prune'] + (_etcd_grants if etcd_applications is defined else ['--keep']) }}"
     _etcd_target: "{{ _etcd_inviter.host }}"
-  when: _etcd_inviter.can_prune and not (_etcd_is_dry_run and _etcd_is_new)
-
-- name: Warn of packages that cannot revoke
-  ansible.builtin.debug:
-    msg: These packages can only add permissions. Upgrade them, so that the role also revokes the prefixes that the inventory no longer lists.
-  when: not _etcd_inviter.can_prune and _etcd_applications | length > 0
+  when: not (_etcd_is_dry_run and _etcd_is_new)
 
 - name: End the run
   ansible.builtin.set_fact: {_etcd_has_provided: true}

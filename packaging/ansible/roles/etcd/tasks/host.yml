@@ -43,7 +43,7 @@
   ansible.builtin.debug:
     msg: "Would {{ _etcd_predictions | join(', and ') }}."
   vars:
-    _etcd_restarts: "{{ _etcd_host.is_outdated or _etcd_host.status.restart_pending or _etcd_check.stdout == 'restart' }}"
+    _etcd_restarts: "{{ _etcd_host.is_outdated or _etcd_host.status.restart_pending or _etcd_changes_settings | bool }}"
     _etcd_predictions: >-
       {{ [_etcd_host.is_outdated and 'install the packages',
           _etcd_state != 'member' and _etcd_predecessors and 'remove the dead member ' ~ _etcd_predecessors[0].name,

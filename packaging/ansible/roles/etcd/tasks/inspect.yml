@@ -27,7 +27,7 @@
   ansible.builtin.set_fact:
     _etcd_host: >-
       {{ _etcd_inspection.stdout | from_json | combine({'host': inventory_hostname, 'group': _etcd_group, 'name': etcd_name,
-         'address': etcd_address | lower, 'replaces': _etcd_replace[inventory_hostname] | default('') | string, 'variables': [],
+         'address': etcd_address | lower, 'replaces': _etcd_replace[inventory_hostname] | default('') | string, 'options': {},
          'has_applications': etcd_applications is defined, 'grants': _etcd_grants, 'copies': _etcd_copies}) }}
 
 - name: Require every host

@@ -9,7 +9,7 @@ _etcd_working_settings_file: /var/lib/etcd-ansible/working.conf
 # `etcd cluster` owns the identity, the membership, the URLs and TLS. Another directory would have no data.
 _etcd_reserved_settings: >-
   (?x) (?!ETCD_[A-Z0-9_]+$) | ETCD_( NAME | OPTIONS | CONFIG_FILE | (DATA|WAL)_DIR | FORCE_NEW_CLUSTER | READ_REPLICA
-  | (DEFAULT|INITIAL_CLUSTER|DISCOVERY|WITNESS|PEER|PROXY).* | .*(CLIENT|PEER).*_URLS | .*(TLS|CIPHER|CERT).* | .*(KEY|CA|CRL)_FILE )$
+  | (DEFAULT|INITIAL_CLUSTER|DISCOVERY|WITNESS|PEER|PROXY).* | .*(CLIENT|PEER).*_URLS | .*(TLS|CIPHER|CERT|_SAN_).* | .*(KEY|CA|CRL)_FILE )$
 _etcd_install_commands:
   apt: [apt-get, install, --yes, --no-remove, --no-install-recommends, "-oDPkg::Lock::Timeout=600"]
   # install.md excludes the package from upgrades. dnf would wait for its lock forever.
