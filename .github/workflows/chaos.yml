@@ -32,10 +32,10 @@ jobs:
           cache-dependency-path: tests/go.sum
       - name: Prepare the container
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Build release 0.3.0
+      - name: Build release 0.7.0
         if: matrix.cluster == 'mixed'
         run: |
-          git worktree add --detach "$RUNNER_TEMP/release" 7f3e35d0
+          git worktree add --detach "$RUNNER_TEMP/release" e7c3399c
           make -C "$RUNNER_TEMP/release" deps
           cargo install --locked --path "$RUNNER_TEMP/release" --bin etcd --root "$RUNNER_TEMP/other"
           echo "OTHER=$RUNNER_TEMP/other/bin/etcd" >>"$GITHUB_ENV"

@@ -2,6 +2,7 @@
 # Helpers for the object store and the archiver.
 
 with_settings='set -a; . /etc/etcd/backup.conf; set +a'
+store_variables="AWS_ENDPOINT_URL=http://$network.1:9000 AWS_ALLOW_HTTP=true AWS_REGION=r AWS_ACCESS_KEY_ID=KEY-ID AWS_SECRET_ACCESS_KEY=SECRET-KEY"
 
 # An empty object store on the bridge, until the scenario ends.
 start_store() {
@@ -42,6 +43,12 @@ start_archived_cluster() {
     local number
     for number in 1 2 3; do archive_settings m$number; done
     follow m1 "backup start"
+}
+
+# assert_archiver_runs_installed NUMBER: 0.7.0 archives with etcdctl, and later releases with etcdutl.
+assert_archiver_runs_installed() {
+    until_in "m$1" 'program=/proc/$(systemctl show -P MainPID etcd-backup)/exe
+        [ $program -ef /usr/bin/etcdctl ] || [ $program -ef /usr/bin/etcdutl ]' || fail "m$1 does not archive with its installed program"
 }
 
 # assert_archives KEY: a new key gets into the archive.

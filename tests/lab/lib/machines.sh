@@ -39,6 +39,7 @@ unpack_root() {
     ln -s ../lab-network.service "$root/etc/systemd/system/sysinit.target.wants/"
     copy_packages "$packages" "$root/packages"
     [[ -z $former ]] || copy_packages "$former" "$root/former"
+    [[ -z ${old:-} ]] || copy_packages "$old" "$root/old"
     cp "$repo/debian/tests/smoke" "$repo/systemd/etcd-systemd254.conf" "$root/packages/"
     [[ ! -x $bench ]] || cp "$bench" "$root/packages/etcd-bench"
     mv "$root" "$work/$release"

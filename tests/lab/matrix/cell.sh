@@ -110,7 +110,6 @@ switch_to() {
     attempt "$1"
     if grep -q Error: "$work/operation"; then
         check_refusal "$2"
-        [[ $2 != *sandbox* ]] || return 0
         try_restart
         if [[ $2 == *3.4* ]]; then
             resume_with tested

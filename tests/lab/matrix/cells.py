@@ -109,16 +109,8 @@ def is_temporary(cell):
     return cell.data in ("tmp", "shm", "run") or cell.wal == "shm"
 
 
-def is_top_link(cell):
-    return cell.data == "top-link" or (cell.before, cell.setting, cell.data) == ("former", "none", "link")
-
-
 def needs_setting(cell):
     return cell.data not in ("default", "link", "top-link", "mount") or cell.wal not in ("inside", "link", "mount")
-
-
-def is_lost_at_stop(cell):
-    return cell.before == "former" and cell.setting != "own-unit" and is_temporary(cell)
 
 
 def removal_deletes_setting(cell):
@@ -137,12 +129,9 @@ INFEASIBLE = {
     "a first installation has no restart to interrupt": lambda c: is_tarball(c) and c.operation == "kill-late",
     "a rollback to 3.4 has no stop to interrupt": lambda c: c.root == "bookworm" and c.operation == "kill-rollback",
     "the removal of the other package deletes the setting": lambda c: c.operation == "replace" and removal_deletes_setting(c),
-    "the removal of the other rpm deletes the link": lambda c: c.operation == "replace" and c.format == "rpm" and is_top_link(c),
-    "0.3.0 does not start: systemd rejects a link as StateDirectory=": lambda c: (
-        c.before == "former" and c.setting != "own-unit" and is_top_link(c)
+    "the removal of the distribution's rpm deletes the link": lambda c: (
+        is_distro(c) and (c.operation, c.format, c.data) == ("replace", "rpm", "top-link")
     ),
-    "0.3.0 deletes this data when it stops": lambda c: is_lost_at_stop(c) and c.operation != "install",
-    "the private /tmp of 0.3.0 cannot be prepared": lambda c: is_lost_at_stop(c) and c.data == "tmp" and c.wal != "inside",
 }
 
 
@@ -174,7 +163,6 @@ def install_refusals(cell):
     if cell.before == "vendor":
         return ["vendor-unit"] if (cell.user, cell.unit) == ("root", "lib") else []
     reasons = {
-        "sandbox": is_lost_at_stop(cell),
         "v2": cell.before == "v2",
         "leftover": cell.setting == "leftover" and is_distro(cell),
         "vendor-unit": cell.setting == "vendor-unit",
@@ -191,7 +179,7 @@ def rollback_refusals(cell):
 
 def is_shallow(cell):
     """Whether the cell may pass without converting or restarting: its refusal has no remedy, or the unit is left alone."""
-    return is_lost_at_stop(cell) or "3.4" in rollback_refusals(cell) or cell.before == "tarball-local"
+    return "3.4" in rollback_refusals(cell) or cell.before == "tarball-local"
 
 
 def pairs(cell):

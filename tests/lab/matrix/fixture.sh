@@ -3,7 +3,7 @@
 #
 # distro         Debian's package, or its program in Fedora's layout
 # v2             the same, with a key of the v2 API
-# former         the package of 0.3.0
+# former         the package of the previous release
 # tarball        upstream's program in /usr/bin, which the package overwrites, with a hand-written unit
 # tarball-local  the same in /usr/local/bin
 
@@ -26,7 +26,7 @@ install_predecessor() {
         quietly m1 'useradd -r -U -d /var/lib/etcd etcd; install -d -o etcd -g etcd /var/lib/etcd'
         ;;
     esac
-    [[ $before == tarball* ]] || quietly m1 'systemctl disable --now etcd; rm -rf /var/lib/etcd/*'
+    [[ $before == tarball* ]] || quietly m1 'systemctl disable --now etcd; rm -rf /var/lib/etcd/* /var/lib/etcd-units'
     quietly m1 "systemd-run -u seed -p Type=notify $server --data-dir=/matrix/seed --initial-cluster-token=seed
         for key in seed /a/1 /a/2 /a/1 deleted; do $upstream_ctl put \$key \$RANDOM; done
         $upstream_ctl del deleted; systemctl stop seed; chown -R etcd: /matrix/seed"
@@ -113,8 +113,6 @@ place_setting() {
     [[ $before != tarball* ]] || run m1 cp /matrix/upstream/etcd $server
     [[ $before != tarball* && $setting != own-unit ]] || write_unit $unit "EnvironmentFile=-$file" "ExecStart=$server"
     [[ $before != v2 ]] || append $own_unit.d/v2.conf '[Service]' Environment=ETCD_ENABLE_V2=true
-    # As the manual of 0.3.0 requires.
-    [[ $before != former || $data.$wal != *@(elsewhere|link)* ]] || append $own_unit.d/paths.conf '[Service]' ReadWritePaths=/srv
 
     case $setting:$before:$format in
     none:*) ;;
@@ -143,8 +141,6 @@ arrange_cell() {
     place_data
     place_setting
     quietly m1 'systemctl enable --now etcd' 120
-    # The seed is not visible in a private /tmp.
-    [[ $data != tmp || $install_refusals != *sandbox* ]] || quietly m1 "$upstream_ctl put seed 1"
     assert_eq "$(run m1 "$upstream_ctl" get seed --keys-only)" seed "the fixture's data"
     v2_value=
     [[ $before != v2 ]] || v2_value=$(sh_in m1 "ETCDCTL_API=2 $upstream_ctl set /old 1")

@@ -7,7 +7,7 @@ cell_seconds=900
 # run_matrix [CELL…]
 run_matrix() {
     local total
-    [[ -n $former ]] || die "the matrix needs the packages of 0.3.0 in FORMER_PACKAGES"
+    [[ -n $former ]] || die "the matrix needs the packages of the previous release in FORMER_PACKAGES"
     set_up
     export MATRIX_WORK=$work
     mkdir "$work/private"

@@ -7,7 +7,6 @@ as_archiver="PATH=$tools_path:\$PATH; $with_settings"
 # The certificates of the member under a unit. The user root has the role root.
 as_operator="export PATH=$tools_path:\$PATH ETCDCTL_ENDPOINTS=https://127.0.0.1:2379 ETCDCTL_CACERT=/opt/store/pki/ca.crt
     export ETCDCTL_CERT=/root/pki/client.crt ETCDCTL_KEY=/root/pki/client.key"
-store_variables="AWS_ENDPOINT_URL=http://$network.1:9000 AWS_ALLOW_HTTP=true AWS_REGION=r AWS_ACCESS_KEY_ID=KEY-ID AWS_SECRET_ACCESS_KEY=SECRET-KEY"
 archiver_setup="$tools_path/etcd archiver setup --metrics 2382"
 
 # require_upstream_etcds COUNT

@@ -6,8 +6,8 @@ kept_on() { sh_in "$1" 'ls /var/lib/etcd-backup/ 2>/dev/null | grep kept.db | wc
 
 # assert_new_archiver PID WHEN: another archiver runs, and it is the installed program.
 assert_new_archiver() {
-    until_in m1 "pid=\$(systemctl show -P MainPID etcd-backup); [ \$pid != $1 ] && [ /proc/\$pid/exe -ef /usr/bin/etcdctl ]" ||
-        fail "no new archiver after $2"
+    until_in m1 "systemctl show -P MainPID etcd-backup | grep -qvxe $1 -e 0" || fail "no new archiver after $2"
+    assert_archiver_runs_installed 1
 }
 
 # assert_no_archiver WHEN
@@ -76,7 +76,6 @@ scenario_archive_upgrade() {
     quietly m1 "dpkg -i $(first_packages)/*.deb"
     start_archive
     upgrade_archiver "$dpkg_install"
-    upgrade_archiver 'dpkg -i /packages/etcd-client_*.deb'
     assert_eq "$(run m1 dpkg-query -W -f '${Recommends}\n' etcd-server etcd-client | count ca-certificates)" 2 \
         "packages that recommend ca-certificates"
     run m1 systemctl stop etcd-backup.timer etcd-backup

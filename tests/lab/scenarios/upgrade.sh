@@ -125,14 +125,7 @@ upgrade_and_downgrade() {
     done
 }
 
-scenario_downgrade() {
-    upgrade_and_downgrade 'dpkg -i' '*.deb'
-    # What dpkg runs once it has unpacked a release whose etcdutl knows no keys.
-    quietly m1 'printf "#!/bin/sh\n[ \$1 = version ]\n" >/usr/bin/etcdutl
-        DPKG_MAINTSCRIPT_NAME=postrm DPKG_MAINTSCRIPT_PACKAGE=etcd-server /var/lib/dpkg/info/etcd-server.postrm upgrade 3.7.1+rs0'
-    assert_no_archiver "a downgrade to a release without encryption"
-    assert_eq "$(property UnitFileState etcd-backup.timer)" disabled "the timer"
-}
+scenario_downgrade() { upgrade_and_downgrade 'dpkg -i' '*.deb'; }
 
 scenario_downgrade_rpm() { upgrade_and_downgrade 'rpm -U --nodeps --force' '*.rpm'; }
 
@@ -266,27 +259,3 @@ scenario_upgrade_behind_wrapper() {
     at_once "mv /tmp/own.key /etc/etcd/pki/; $dpkg_install" 1
     assert_runs_installed 1
 }
-
-# downgrade_elsewhere COMMAND FILES: the sandbox of 0.3.0 makes /srv read-only, and empties /dev/shm at a stop.
-downgrade_elsewhere() {
-    local first directory
-    first=$(first_packages)
-    for directory in /srv/etcd /dev/shm/etcd; do
-        quietly m1 "$1 /packages/$2; install -d -m 0700 -o etcd -g etcd $directory
-            echo ETCD_DATA_DIR=$directory >>/etc/etcd/config/etcd.conf
-            systemctl stop etcd; rm -rf /var/lib/etcd-units; systemctl start etcd"
-        put a $directory
-        at_once "$1 $first/$2" 1
-        assert_runs_installed 1
-        assert_value a $directory
-        quietly m1 'systemctl stop etcd; systemctl start etcd'
-        assert_value a $directory
-    done
-    at_once "$1 /packages/$2" 1
-    assert_runs_installed 1
-    assert_value a $directory
-}
-
-scenario_downgrade_elsewhere() { downgrade_elsewhere 'dpkg -i' '*.deb'; }
-
-scenario_downgrade_elsewhere_rpm() { downgrade_elsewhere 'rpm -U --nodeps --force' '*.rpm'; }
