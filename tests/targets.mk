@@ -194,7 +194,7 @@ chaos: deps
 		$(if $(filter file,$(origin MEMBERS)),,-members $(MEMBERS)) $(if $(FAULTS),-faults $(FAULTS)) \
 		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT)) \
 		$(if $(STORE),-store $(TEST_STORE) -store-profile $(STORE),$(if $(WITNESS),-minio $(MINIO))) \
-		$(if $(LAG_ONLY_TESTED),-lag-only-tested) $(if $(AUTH),-auth $(AUTH)) $(if $(LEASES),-leases $(LEASES)) \
+		$(if $(AUTH),-auth $(AUTH)) $(if $(LEASES),-leases $(LEASES)) \
 		$(if $(OUTAGES),-outages)
 
 ## chaos-control run the same fault schedules on the server (or ETCD=path) and on upstream etcd at CONTROL=path; needs root;

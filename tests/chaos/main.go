@@ -21,21 +21,20 @@ import (
 )
 
 var (
-	server        = flag.String("etcd", "", "the server under test")
-	otherServers  = flag.String("other", "", "other servers to mix in, separated by commas")
-	otherMembers  = flag.Int("other-members", 0, "how many members run the other servers; 0 lets the seed choose")
-	lagOnlyTested = flag.Bool("lag-only-tested", false, "aim the slow-* and stop-* faults only at members that run the server under test")
-	sizes         = flag.String("members", "3,5,2,3,1", "the cluster sizes of successive rounds")
-	seconds       = flag.Int("seconds", 600, "the length of all rounds together")
-	seed          = flag.Uint64("seed", 0, "the seed of the first round; 0 chooses one")
-	faultNames    = flag.String("faults", "", "only these faults, separated by commas")
-	rate          = flag.Int("rate", 10, "operations per second of each client")
-	authMode      = flag.String("auth", "", "yes or no: whether authentication is enabled; by default, in every second round")
-	idleLeases    = flag.Int64("leases", -1, "the number of idle leases; by default, 100,000 in a quarter of the rounds")
-	minio         = flag.String("minio", "", "a MinIO server; with it, each cluster has two members and a witness")
-	testStore     = flag.String("store", "", "the program of tests/object-store, instead of -minio")
-	storeProfile  = flag.String("store-profile", "", "its profile: s3, gcs, azure or r2")
-	logs          = flag.String("logs", os.TempDir(), "where to create the directory for logs and disks")
+	server       = flag.String("etcd", "", "the server under test")
+	otherServers = flag.String("other", "", "other servers to mix in, separated by commas")
+	otherMembers = flag.Int("other-members", 0, "how many members run the other servers; 0 lets the seed choose")
+	sizes        = flag.String("members", "3,5,2,3,1", "the cluster sizes of successive rounds")
+	seconds      = flag.Int("seconds", 600, "the length of all rounds together")
+	seed         = flag.Uint64("seed", 0, "the seed of the first round; 0 chooses one")
+	faultNames   = flag.String("faults", "", "only these faults, separated by commas")
+	rate         = flag.Int("rate", 10, "operations per second of each client")
+	authMode     = flag.String("auth", "", "yes or no: whether authentication is enabled; by default, in every second round")
+	idleLeases   = flag.Int64("leases", -1, "the number of idle leases; by default, 100,000 in a quarter of the rounds")
+	minio        = flag.String("minio", "", "a MinIO server; with it, each cluster has two members and a witness")
+	testStore    = flag.String("store", "", "the program of tests/object-store, instead of -minio")
+	storeProfile = flag.String("store-profile", "", "its profile: s3, gcs, azure or r2")
+	logs         = flag.String("logs", os.TempDir(), "where to create the directory for logs and disks")
 )
 
 const (
@@ -78,9 +77,6 @@ func run(ctx context.Context) error {
 		return err
 	}
 	fmt.Printf("seed %d, %d rounds, logs in %s\n", plans[0].seed, len(plans), directory)
-	if *lagOnlyTested {
-		fmt.Println("the slow-* and stop-* faults are aimed only at the server under test")
-	}
 	total := newReport()
 	for _, p := range plans {
 		if ctx.Err() == nil {

@@ -87,8 +87,7 @@ func (s *step) awaitRepair(m *member, mayWait bool) {
 	s.await(repair, []*member{m}, m.String()+" to be intact", func(ctx context.Context) error {
 		if m.HasEnded() {
 			s.note("restart %s after %v", m.name, m.State())
-			// Releases up to 0.3.0 refuse a second rebuild with exitRefused.
-			if status := m.State().ExitCode(); mayWait && (status == exitFailure || status == exitRefused) {
+			if status := m.State().ExitCode(); mayWait && status == exitFailure {
 				nextDay()
 			} else if status != exitFailure {
 				s.violate(crashes, []*member{m}, "%s has ended after damage: %v", m, m.State())

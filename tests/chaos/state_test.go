@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -125,14 +124,4 @@ func TestOrderlyStop(t *testing.T) {
 	expect(t, "earlier repair", becomes(before), synthetic(nil), "")
 	expect(t, "repaired", becomes(identity{1, []string{"value", "wal"}}), synthetic(nil), "failed")
 	expect(t, "replaced", becomes(identity{2, before.repairs}), synthetic(nil), "failed")
-}
-
-func TestLagTargets(t *testing.T) {
-	defer func() { *lagOnlyTested = false }()
-	for isSet, wanted := range map[bool][]*member{false: {other, ours}, true: {ours}} {
-		*lagOnlyTested = isSet
-		if found := lagTargets([]*member{other, ours}); !slices.Equal(found, wanted) {
-			t.Errorf("-lag-only-tested=%t: got %v", isSet, found)
-		}
-	}
 }

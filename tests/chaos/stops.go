@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -23,22 +22,11 @@ var lagFaults = []fault{
 	{"stop-in-change", 1, aimed(func(s *step, m *member) { s.withoutWitness(func() { s.stopInChange(m) }) })},
 	{"stop-in-log", 3, aimed((*step).stopInLog)},
 	{"stop-in-snapshot", 3, aimed((*step).stopInSnapshot)},
-	// The spare runs another server only if all members do, in which case there is no target.
 	{"stop-learner", 2, aimed(func(s *step, _ *member) { s.withoutWitness(s.stopLearner) })},
 }
 
-// lagTargets returns the members at which lagFaults may be aimed.
-func lagTargets(members []*member) []*member {
-	return slices.DeleteFunc(slices.Clone(members), func(m *member) bool { return *lagOnlyTested && m.isOther })
-}
-
 func aimed(inject func(*step, *member)) func(*step) {
-	return func(s *step) {
-		targets := lagTargets(s.members)
-		if s.isSkipped = len(targets) == 0; !s.isSkipped {
-			inject(s, targets[s.random.IntN(len(targets))])
-		}
-	}
+	return func(s *step) { inject(s, s.members[s.random.IntN(len(s.members))]) }
 }
 
 // stopInChange stops a member while an addition, a promotion or a removal waits behind a slow transaction.
