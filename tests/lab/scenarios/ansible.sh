@@ -367,7 +367,7 @@ scenario_ansible_own_play_with_dnf() {
     guide "ansible play" >"$site"
     echo "  environment: {https_proxy: 'http://127.0.0.1:9'}" >>"$site"
     echo "  tasks: [assert: {that: etcd_hosts == 'own' and etcd_host == 'own'}]" >>"$site"
-    # 0.6.0 would ask the members through the proxy of the user's play.
+    # The collection's own playbook creates the clusters.
     site='' play 0 -e etcd_create=true -e etcd_group=prod
     site='' play 0 -e etcd_create=true
     assert_eq "$(changed_hosts)" m5 "changed hosts"

@@ -134,8 +134,8 @@ fn permissions(file: &Metadata) -> u32 {
 pub(super) async fn write_presets(host: &Host, source: &Path, destination: &Path) -> Outcome {
     let presets = fs::read_to_string(source).map_err(Error::file("read", source))?;
     let version = systemctl(&["--version"]).await?;
-    let version = version.split(|c: char| !c.is_ascii_digit());
-    let version = version.filter_map(|it| it.parse().ok()).next();
+    let mut numbers = version.split(|c: char| !c.is_ascii_digit());
+    let version = numbers.find_map(|it| it.parse().ok());
     let query = ["--root=/", "is-enabled", "--quiet", MEMBER];
     let is_enabled = systemctl(&query).await.is_ok();
     let presets = adapt_presets(&presets, version.unwrap_or(0), is_enabled);

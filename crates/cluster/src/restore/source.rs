@@ -37,8 +37,8 @@ const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 /// Older reports of archivers are ignored, because their timelines may have expired. The limit is
 /// long, because archivers are often stopped before a restore.
 const REPORT_AGE_MILLISECONDS_MAX: u64 = 24 * 3_600_000;
-/// The token suffix of a restore that must lose no member's writes. A new flag would be rejected by
-/// earlier releases.
+/// The token suffix of a restore that must lose no member's writes. It is no flag, because 0.7.0
+/// and the journals have it in the token.
 const LATEST_SUFFIX: &str = "-latest";
 /// The token suffix of a restore that may lose writes up to the revision after the suffix. The
 /// operator has accepted that loss on the first member, with a flag or by selecting an earlier
