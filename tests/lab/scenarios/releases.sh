@@ -250,11 +250,11 @@ scenario_old_release_downgrade() {
     end_downgrade deb
 }
 
-# build_rpm NAME VERSION [LINE…]: /tmp/NAME.rpm, whose scriptlets leave files in /tmp/ran.
+# build_rpm NAME VERSION [LINE…]: /tmp/NAME.rpm, whose scriptlets leave files in /srv/ran. rpm 4.20 hides /tmp from them.
 build_rpm() {
     printf '%s\n' "Name: $1" "Version: $2" 'Release: 1' 'Summary: none' 'License: none' 'BuildArch: noarch' %description \
-        %pre "touch /tmp/ran/$1.pre" %post "touch /tmp/ran/$1.post" %files "${@:3}" |
-        quietly m1 "mkdir -p /tmp/ran; cat >/tmp/$1.spec; rpmbuild -bb --quiet -D '_rpmdir /tmp' -D '_build_name_fmt $1.rpm' /tmp/$1.spec"
+        %pre "touch /srv/ran/$1.pre" %post "touch /srv/ran/$1.post" %files "${@:3}" |
+        quietly m1 "mkdir -p /srv/ran; cat >/tmp/$1.spec; rpmbuild -bb --quiet -D '_rpmdir /tmp' -D '_build_name_fmt $1.rpm' /tmp/$1.spec"
 }
 
 scenario_old_release_downgrade_rpm() {
@@ -263,11 +263,11 @@ scenario_old_release_downgrade_rpm() {
     build_rpm before 1
     build_rpm after 1
     # Unlike 0.3.0, the releases from 0.4.0 to 0.6.0 have a trigger that runs before their %pre.
-    build_rpm etcd 3.7.1+rs0.6.0.20270101000000 '%triggerprein -- etcd' 'touch /tmp/ran/etcd.trigger'
+    build_rpm etcd 3.7.1+rs0.6.0.20270101000000 '%triggerprein -- etcd' 'touch /srv/ran/etcd.trigger'
     for package in '/old/etcd-*.rpm' /tmp/etcd.rpm; do
         # The refusal must not reach the other packages of the transaction, in whichever order rpm takes them.
         assert_downgrade_refused "rpm -U --nodeps --force /tmp/before.rpm $package /tmp/after.rpm"
-        assert_eq "$(sh_in m1 'ls /tmp/ran; rm /tmp/ran/*' | xargs)" "after.post after.pre before.post before.pre" "scriptlets that ran"
+        assert_eq "$(sh_in m1 'ls /srv/ran; rm /srv/ran/*' | xargs)" "after.post after.pre before.post before.pre" "scriptlets that ran"
     done
     end_downgrade rpm
 }
