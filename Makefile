@@ -98,7 +98,7 @@ install:
 		install -D -m 0755 $(ETCD_BINARIES)/$$binary $(DESTDIR)$(PREFIX)/bin/$$binary || exit 1; \
 	done
 	packaging/assets $(or $(ETCD_NATIVE_BINARIES),$(ETCD_BINARIES)) $(ASSETS)
-	install -D -m 0755 -t $(DESTDIR)$(LIBEXEC_DIR) packaging/etcd-backup packaging/etcd-backup-setup packaging/etcd-presets
+	install -D -m 0755 -t $(DESTDIR)$(LIBEXEC_DIR) packaging/etcd-backup packaging/etcd-backup-setup
 	sed -i 's|/usr/bin/|$(PREFIX)/bin/|' $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup-setup
 	install -d $(DESTDIR)$(UNIT_DIR) $(DESTDIR)$(DOC_DIR)
 	for unit in etcd.service etcd@.service etcd.socket etcd-backup.service etcd-backup.timer \
@@ -152,7 +152,7 @@ install:
 			$(SYSCONF_DIR)/etcd/gateway.conf $(SYSCONF_DIR)/etcd/grpc-proxy.conf \
 			-type f -group root -perm 0640 -exec chgrp etcd {} + && \
 		ETCD_BACKUP_SETTINGS=$(SYSCONF_DIR)/etcd/backup.conf $(LIBEXEC_DIR)/etcd-backup-setup protect && \
-		packaging/etcd-presets systemd/etcd.preset $(PRESET_DIR)/98-etcd.preset && \
+		$(PREFIX)/bin/etcd package presets systemd/etcd.preset $(PRESET_DIR)/98-etcd.preset && \
 		journalctl --update-catalog && \
 		{ [ ! -d /run/systemd/system ] || systemctl daemon-reload; } && \
 		$(LIBEXEC_DIR)/etcd-backup-setup restart; }

@@ -267,7 +267,7 @@ fn only_runs_of_the_timer_rotate_snapshots() {
     // The previous release reads this file after a rollback.
     let time: Timestamp = "2026-06-01T00:00:00.012Z".parse().unwrap();
     let stamp = File::create(host.path("stamp")).unwrap();
-    stamp.set_modified(time.into()).unwrap();
+    stamp.set_modified(time.try_into().unwrap()).unwrap();
     host.serve(0, "", &[("TZ", "EST5")]);
     let seen = "2026-05-31 19:00:00.012000000 -0500\n";
     assert_eq!(host.read("state/.timer"), seen);

@@ -163,7 +163,7 @@ pub(super) struct ArchiverSetup {
     #[arg(long, value_name = "KEY")]
     pub(super) backup_recipient: Vec<String>,
     /// Serve the archiver's /metrics at a port or ADDRESS:PORT, in plaintext
-    #[arg(long, value_name = "ADDRESS", value_parser = etcd_tools::ctl::metrics_address)]
+    #[arg(long, value_name = "ADDRESS", value_parser = etcd_tools::backup::metrics_address)]
     pub(super) metrics: Option<SocketAddr>,
     #[command(flatten)]
     pub(super) member: MemberLayout,

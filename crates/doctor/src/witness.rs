@@ -22,13 +22,6 @@ pub fn has_standby_witness<E>(reports: &[(Member, Result<MemberReport, E>)]) -> 
 }
 
 impl Facts {
-    /// Whether a member reports that it leads, and that the other one has all committed entries.
-    pub fn leads_with_second_copy(&self, id: u64) -> bool {
-        let status = self.endpoint_of(id).and_then(|it| it.status.as_ref());
-        status.is_some_and(|it| it.leader == id)
-            && self.metrics_of(id).is_some_and(|it| !is(it, "single_copy"))
-    }
-
     pub fn has_witness(&self) -> bool {
         self.member_metrics()
             .iter()
@@ -88,44 +81,4 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
         }
     }
     findings
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::facts::EndpointFacts;
-    use etcd_base::pb::etcdserverpb as pb;
-
-    #[test]
-    fn only_the_leader_can_vouch_for_the_second_copy() {
-        for (leader, state, expected) in [
-            (1, "available", true),
-            (1, "single_copy", false),
-            (2, "available", false),
-        ] {
-            let header = pb::ResponseHeader {
-                member_id: 1,
-                ..Default::default()
-            };
-            let own = EndpointFacts {
-                status: Some(pb::StatusResponse {
-                    header: Some(header),
-                    leader,
-                    ..Default::default()
-                }),
-                metrics: Some(Metrics::new(format!("{STATE}{{state=\"{state}\"}} 1\n"))),
-                ..EndpointFacts::default()
-            };
-            let facts = Facts {
-                endpoints: vec![own],
-                ..Facts::default()
-            };
-            assert_eq!(
-                facts.leads_with_second_copy(1),
-                expected,
-                "{leader} {state}"
-            );
-            assert!(!facts.leads_with_second_copy(2));
-        }
-    }
 }

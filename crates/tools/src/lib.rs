@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod archive_keys;
-pub mod backup_details;
+pub mod backup;
 pub mod completion;
 pub mod ctl;
 pub mod global;
@@ -12,7 +12,6 @@ pub mod input;
 pub mod latest_state;
 mod local_member;
 pub mod man;
-pub mod member_disk;
 pub mod print;
 pub mod progress;
 pub mod prompt;

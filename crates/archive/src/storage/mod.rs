@@ -42,12 +42,21 @@ pub fn open(
     defaults: &[(String, String)],
     notice: RetryNotice,
 ) -> Result<Arc<dyn Storage>, LocationError> {
+    let defaults = defaults
+        .iter()
+        .map(|(name, value)| (name.into(), value.into()));
+    let variables = defaults.chain(std::env::vars_os()).collect();
+    open_with(location, variables, notice)
+}
+
+/// Like [`open`], with these variables in place of those of the process.
+pub fn open_with(
+    location: &str,
+    variables: variables::Variables,
+    notice: RetryNotice,
+) -> Result<Arc<dyn Storage>, LocationError> {
     let location = location.trim();
     if let Some(provider) = provider::of(location) {
-        let defaults = defaults
-            .iter()
-            .map(|(name, value)| (name.into(), value.into()));
-        let variables = defaults.chain(std::env::vars_os()).collect();
         let limits = bucket::TransferLimits::default();
         let bucket = bucket::CloudBucket::open(location, provider, variables, limits, notice)?;
         return Ok(Arc::new(bucket));

@@ -67,9 +67,7 @@ pub use peer_client::{BACKUPS_REPORT_URI, REPORT_PATH};
 pub use proof::{PROOF_PATH, ProofKey};
 pub use reads::frozen_view::FrozenView;
 pub use reads::read_pool::LongRead;
-pub use repair::offline::{
-    Repairer, dependent_voters, diagnose, others_can_repair, partner_can_continue,
-};
+pub use repair::offline::{Repairer, dependent_voters, diagnose, others_can_repair};
 pub use repair::online::Repairs;
 pub use repair::rebuild::{Rebuild, set_member_aside};
 pub use repair::serve::RepairServer;

@@ -61,7 +61,7 @@ pub use audit::{AuditError, AuditOutput, AuditSink};
 pub use error::LogError;
 pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
-pub use journal::{NoJournal, set_journal_format};
+pub use journal::{NoJournal, reads_stderr as journal_reads_stderr, set_journal_format};
 pub use level::{Level, UnknownLevel};
 pub use line::{FieldValue, Line};
 pub use options::{Format, Options, OptionsError, Output, OutputsError, Rotation, RotationError};

@@ -13,10 +13,10 @@ use etcd_base::pb::etcdserverpb::{AuthRoleListRequest, StatusRequest};
 use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Flags, Invocation, Path, Program};
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline};
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_platform::logging::Line;
+use etcd_platform::logging::Logger;
 
 /// Without a quorum, a call for the roles waits for ever.
 const ROLE_LIST_MAX: Duration = Duration::from_secs(10);
@@ -130,7 +130,7 @@ fn warn_about_unknown_variables(settings: &BackupSettings) {
         let is_known = name == FORMER_VARIABLE || FLAGS.iter().any(|it| variable_of(it) == name);
         if name.starts_with(CONNECTION_PREFIX) && !is_known {
             let line = Line::warn("unrecognized environment variable");
-            Logger::plain().log(line.with("environment-variable", name));
+            Logger::json().log(line.with("environment-variable", name));
         }
     }
 }

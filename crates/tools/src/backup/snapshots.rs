@@ -29,7 +29,7 @@ use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, PathError, require
 use etcd_base::disk::parent_of;
 use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_cli::exit::Failure;
-use etcd_client::log::Logger;
+use etcd_platform::logging::Logger;
 use etcd_platform::systemd::Notifier;
 
 /// systemd touches it whenever the timer elapses. `TRIGGER_UNIT` needs systemd 252, and is

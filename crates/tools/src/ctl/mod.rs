@@ -15,11 +15,8 @@ mod commands;
 mod compaction;
 mod defrag;
 mod del;
-mod destination;
 mod doctor;
 mod downgrade;
-mod download;
-mod download_writer;
 mod elect;
 mod endpoint;
 mod get;
@@ -50,7 +47,6 @@ mod user;
 mod watch;
 mod words;
 
-pub use archive::{check_upstream, metrics_address};
 use etcd_cli::Program;
 
 /// Without the commands of `etcdutl`, which [`crate::etcdctl`] adds.

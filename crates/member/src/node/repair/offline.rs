@@ -783,19 +783,3 @@ pub async fn dependent_voters(
         .filter_map(|(it, health)| health?.needs_sender.then_some(it.id))
         .collect()
 }
-
-/// Whether the other member of a cluster with a witness can use it, and would lead without this
-/// one. `has_eligible_partner`: this member leads, and the other one has all committed entries.
-/// Needs no proof of membership.
-pub async fn partner_can_continue(
-    http: HttpClient,
-    stored: &StoredMember,
-    metadata: Metadata,
-    has_eligible_partner: bool,
-) -> bool {
-    let ids = (metadata.cluster_id, metadata.node_id);
-    let mut client = RepairClient::new(http, ids, metadata.restore_id);
-    client.has_eligible_partner = has_eligible_partner;
-    let others = client.others_have_quorum(&stored.membership, |_| true, |_| true);
-    others.await.0
-}

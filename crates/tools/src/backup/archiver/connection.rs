@@ -23,7 +23,6 @@ use etcd_base::pb::archivepb::{
 };
 use etcd_base::pb::etcdserverpb::HashKvRequest;
 use etcd_base::types::{BoxError, ClusterId};
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Error};
 use etcd_platform::logging::Logger;
 

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use etcd_base::go::{GoDuration, HumanBytes, os_error_text};
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
 use etcd_base::types::BoxError;
-use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error, within};
 use etcd_platform::logging::{Line, Logger};
 use std::fs::File;

@@ -2,8 +2,8 @@
 
 use super::options::{RestorePoint, RestoreResult};
 use crate::archive_keys::{IDENTITY, identity_argument};
+use crate::backup::LOCATION_VARIABLE;
 use crate::print::say;
-use crate::utl::backup_location::LOCATION_VARIABLE;
 use etcd_archive::Target;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;

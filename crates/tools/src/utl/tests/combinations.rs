@@ -24,7 +24,6 @@ etcdctl top: interval clients prefixes
 etcdctl usage: depth sort limit idle-since
 etcdctl version: release
 etcdutl backup list: from
-etcdutl backup prune: keep-hourly keep-daily keep-weekly
 etcdutl backup retention: from keep-hourly keep-daily keep-weekly dry-run
 etcdutl backup run: now verify
 etcdutl backup verify: from timeline identity allow-unencrypted scratch-dir max-age
