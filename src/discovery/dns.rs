@@ -18,7 +18,7 @@ use etcd_platform::net::{Address, Resolver, Url};
 
 /// Why DNS does not name the members. The texts are etcd's.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum DnsError {
+pub(crate) enum DnsError {
     /// There is no resolver, or a name has no records.
     #[error(transparent)]
     Lookup(SharedError),
@@ -69,7 +69,7 @@ fn lines(errors: &[DnsError]) -> String {
 
 /// The SRV query, and the member that makes it.
 #[derive(Clone, Copy, Debug)]
-pub struct Query<'a> {
+pub(crate) struct Query<'a> {
     pub domain: &'a str,
     /// The suffix of the service names; usually empty.
     pub service_suffix: &'a str,
@@ -81,7 +81,7 @@ pub struct Query<'a> {
 
 impl<'a> Query<'a> {
     /// The query of a member with this configuration.
-    pub fn of(config: &'a Config) -> Self {
+    pub(crate) fn of(config: &'a Config) -> Self {
         Self {
             domain: &config.cluster.discovery_domain,
             service_suffix: &config.cluster.discovery_domain_suffix,
@@ -114,7 +114,7 @@ enum RecordOwner {
 }
 
 /// The members listed, this one among them.
-pub async fn members_in_dns(query: Query<'_>) -> Result<InitialCluster, DnsError> {
+pub(crate) async fn members_in_dns(query: Query<'_>) -> Result<InitialCluster, DnsError> {
     members(&Resolver::of_system(), query).await
 }
 

@@ -11,9 +11,9 @@ mod dns;
 mod service;
 mod v2_client;
 
-pub use by_url::join as join_by_url;
-pub use dns::{Query, members_in_dns};
-pub use service::join;
+pub(crate) use by_url::join as join_by_url;
+pub(crate) use dns::{Query, members_in_dns};
+pub(crate) use service::join;
 
 use etcd_base::disk::RealDisk;
 use etcd_config::{Config, Done, EXIT_FAILURE, EXIT_USAGE};
@@ -21,7 +21,7 @@ use etcd_member::node::has_begun;
 use etcd_platform::net::Resolver;
 
 /// `etcd discovery check`: what discovery returns for a member with this configuration.
-pub fn check(config: &Config) -> Done {
+pub(crate) fn check(config: &Config) -> Done {
     let query = Query::of(config);
     let url = config.cluster.discovery_url.as_ref();
     if query.domain.is_empty() && url.is_none() {

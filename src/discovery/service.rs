@@ -22,7 +22,7 @@ use etcd_platform::logging::{GoDuration, Line, emit};
 
 /// Why discovery failed.
 #[derive(Debug, thiserror::Error)]
-pub enum DiscoveryError {
+pub(crate) enum DiscoveryError {
     #[error("failed to join discovery cluster ({0})")]
     NotJoined(RegistryError),
     /// Two members have a URL in common.
@@ -32,7 +32,7 @@ pub enum DiscoveryError {
 
 /// A failure of the service, or invalid data in it.
 #[derive(Debug, thiserror::Error)]
-pub enum RegistryError {
+pub(crate) enum RegistryError {
     /// The settings allow no connection, or the login has failed.
     #[error(transparent)]
     Connect(#[from] Error),
@@ -52,7 +52,7 @@ pub enum RegistryError {
 }
 
 /// Registers this member, whose `name=url,…` is `own`, and waits for the others.
-pub async fn join(
+pub(crate) async fn join(
     service: &DiscoveryService,
     member: MemberId,
     own: &InitialCluster,

@@ -67,8 +67,7 @@ pub(super) struct V2Client<'a> {
 impl<'a> V2Client<'a> {
     /// As in etcd, `HTTP_PROXY` and `HTTPS_PROXY` do not apply.
     pub(super) fn new(url: &'a DiscoveryUrl) -> Result<Self, RequestError> {
-        let proxies = ForwardProxies::only(&url.proxy)
-            .map_err(|error| RequestError::BadProxy(error.to_string()))?;
+        let proxies = ForwardProxies::only(&url.proxy).map_err(RequestError::BadProxy)?;
         let options = HttpOptions {
             dial_timeout: REQUEST_TIMEOUT,
             pause_max: 2 * WATCH_TIMEOUT,

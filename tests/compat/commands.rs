@@ -22,7 +22,7 @@ const EXISTS: &str = "exists";
 /// The messages of cobra and clap for a flag that a command does not have.
 const UNKNOWN: [&str; 3] = ["unknown flag", "unknown shorthand", "unexpected argument"];
 
-pub fn observe(task: &Task) -> Observations {
+pub(crate) fn observe(task: &Task) -> Observations {
     let mut observations = Observations::default();
     for root in ROOTS {
         explore(&task.programs, root, &[], &mut observations);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
-pub const SEPARATOR: &str = " | ";
+pub(crate) const SEPARATOR: &str = " | ";
 const HEADING: &str = "releases: ";
 
 /// Entries, each with the releases that had it.
@@ -14,13 +14,13 @@ type Recording = BTreeMap<Entry, BTreeSet<String>>;
 
 /// One promise, such as the value `default` for the subject `yaml log-output`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub subject: String,
     pub value: String,
 }
 
 impl Entry {
-    pub fn new(subject: impl Into<String>, value: impl Into<String>) -> Self {
+    pub(crate) fn new(subject: impl Into<String>, value: impl Into<String>) -> Self {
         Self {
             subject: subject.into(),
             value: value.into(),
@@ -34,22 +34,22 @@ impl fmt::Display for Entry {
     }
 }
 
-pub fn repository() -> &'static Path {
+pub(crate) fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-pub fn path(name: &str) -> PathBuf {
+pub(crate) fn path(name: &str) -> PathBuf {
     repository().join("tests/compat").join(name)
 }
 
 /// The lines of a file, without comments and empty lines.
-pub fn lines(path: &Path) -> Vec<String> {
+pub(crate) fn lines(path: &Path) -> Vec<String> {
     let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
     let is_content = |line: &&str| !line.is_empty() && !line.starts_with('#');
     text.lines().filter(is_content).map(str::to_owned).collect()
 }
 
-pub fn read(area: &str) -> Recording {
+pub(crate) fn read(area: &str) -> Recording {
     let mut recording = Recording::new();
     let mut releases = BTreeSet::new();
     for line in lines(&file(area)) {
@@ -65,7 +65,7 @@ pub fn read(area: &str) -> Recording {
 }
 
 /// Adds to the recording of a release, and returns the number of new entries.
-pub fn add(release: &str, area: &str, observed: BTreeSet<Entry>) -> usize {
+pub(crate) fn add(release: &str, area: &str, observed: BTreeSet<Entry>) -> usize {
     let mut recording = read(area);
     let mut added = 0;
     for entry in observed {
@@ -76,7 +76,7 @@ pub fn add(release: &str, area: &str, observed: BTreeSet<Entry>) -> usize {
     added
 }
 
-pub fn file(area: &str) -> PathBuf {
+pub(crate) fn file(area: &str) -> PathBuf {
     path(&format!("corpus/{area}.txt"))
 }
 

@@ -2,16 +2,16 @@
 
 use crate::corpus::{self, Entry};
 
-pub const FILE: &str = "tests/compat/corrections.txt";
+pub(crate) const FILE: &str = "tests/compat/corrections.txt";
 
-pub struct Correction {
+pub(crate) struct Correction {
     pub pattern: String,
     /// The release that made the correction. Its own entries must still hold, even if they match.
     pub since: Option<String>,
 }
 
 /// The corrections of an area.
-pub fn read(area: &str) -> Vec<Correction> {
+pub(crate) fn read(area: &str) -> Vec<Correction> {
     let mut corrections = Vec::new();
     let (mut unexplained, mut since) = (None, None);
     for line in corpus::lines(&corpus::repository().join(FILE)) {
@@ -47,7 +47,7 @@ pub fn read(area: &str) -> Vec<Correction> {
     corrections
 }
 
-pub fn matches(pattern: &str, entry: &Entry) -> bool {
+pub(crate) fn matches(pattern: &str, entry: &Entry) -> bool {
     glob(pattern, &entry.to_string())
 }
 

@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::corpus;
 use crate::gate::{Observations, Task};
 
-pub fn observe(task: &Task) -> Observations {
+pub(crate) fn observe(task: &Task) -> Observations {
     let program = task.programs.join("etcdctl");
     let mut observations = Observations::default();
     for code in corpus::lines(&corpus::path("probes/doctor.txt")) {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Paths with their types, such as `.header.revision:number`, of the JSON values at the start.
-pub fn of_json(text: &str) -> Vec<String> {
+pub(crate) fn of_json(text: &str) -> Vec<String> {
     let mut fields = Vec::new();
     let values = serde_json::Deserializer::from_str(text).into_iter();
     for value in values.map_while(Result::ok) {
@@ -32,7 +32,7 @@ fn walk(path: &str, value: &Value, fields: &mut Vec<String>) {
 }
 
 /// The names in the output of `-w fields`, whose lines are `"Name" : value`.
-pub fn of_fields(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn of_fields(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter_map(|line| {
         let (name, _) = line.trim_start().strip_prefix('"')?.split_once('"')?;
         Some(name)

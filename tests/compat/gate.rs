@@ -9,13 +9,13 @@ use crate::corrections::{self, Correction};
 
 /// Whose behaviour is a promise in an area.
 #[derive(PartialEq)]
-pub enum Sources {
+pub(crate) enum Sources {
     Releases,
     /// Also upstream etcd, whose recordings are named `etcd-VERSION`.
     ReleasesAndEtcd,
 }
 
-pub struct Task {
+pub(crate) struct Task {
     /// The directory of `etcd`, `etcdctl` and `etcdutl`.
     pub programs: PathBuf,
     pub is_recording: bool,
@@ -26,14 +26,14 @@ pub struct Task {
 }
 
 #[derive(Default)]
-pub struct Observations {
+pub(crate) struct Observations {
     pub entries: BTreeSet<Entry>,
     /// Why an entry does not hold, where a program said so.
     pub errors: BTreeMap<Entry, String>,
 }
 
 impl Observations {
-    pub fn add(&mut self, subject: &str, value: impl Into<String>) {
+    pub(crate) fn add(&mut self, subject: &str, value: impl Into<String>) {
         self.entries.insert(Entry::new(subject, value));
     }
 
@@ -51,7 +51,7 @@ impl Observations {
     }
 }
 
-pub fn run(area: &str, sources: Sources, observe: fn(&Task) -> Observations) {
+pub(crate) fn run(area: &str, sources: Sources, observe: fn(&Task) -> Observations) {
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     let other = variable("COMPAT_PROGRAMS");
     let built = Path::new(env!("CARGO_BIN_EXE_etcd")).parent().unwrap();

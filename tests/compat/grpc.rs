@@ -16,7 +16,7 @@ const UNIMPLEMENTED: &str = "12";
 /// A frame with a truncated message: a method that exists rejects it, so nothing runs or blocks.
 const MALFORMED: &[u8] = &[0, 0, 0, 0, 1, 0xff];
 
-pub fn observe(task: &Task) -> Observations {
+pub(crate) fn observe(task: &Task) -> Observations {
     let member = Server::member(&task.programs);
     let proxy = member.proxy();
     let mut methods = Vec::new();

@@ -15,7 +15,7 @@ const FORM: &str = "application/x-www-form-urlencoded";
 /// A route that is absent today may be added.
 const ABSENT: [&str; 3] = ["404", "405", "501"];
 
-pub fn observe(task: &Task) -> Observations {
+pub(crate) fn observe(task: &Task) -> Observations {
     let member = Server::member(&task.programs);
     let proxy = member.proxy();
     let mut observations = Observations::default();
@@ -51,7 +51,7 @@ pub fn observe(task: &Task) -> Observations {
     observations
 }
 
-pub struct Response {
+pub(crate) struct Response {
     pub status: String,
     content_type: Option<String>,
     /// The body; for a JSON stream, its first message.
@@ -59,7 +59,7 @@ pub struct Response {
 }
 
 /// Sends `METHOD PATH`, optionally followed by `json BODY` or `form BODY`.
-pub fn send(port: u16, request: &str) -> io::Result<Response> {
+pub(crate) fn send(port: u16, request: &str) -> io::Result<Response> {
     let mut words = request.splitn(4, ' ');
     let [method, path, kind, body] = [(); 4].map(|()| words.next().unwrap_or_default());
     let content_type = match kind {

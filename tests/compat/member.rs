@@ -7,7 +7,7 @@ use std::process::Command;
 use etcd_harness::{Bootstrap, Process, TIMEOUT, free_port, isolated_command, until};
 use tempfile::TempDir;
 
-pub struct Server {
+pub(crate) struct Server {
     pub process: Process,
     pub client_port: u16,
     pub peer_port: u16,
@@ -16,16 +16,16 @@ pub struct Server {
     programs: PathBuf,
 }
 
-pub fn url(port: u16) -> String {
+pub(crate) fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
 impl Server {
-    pub fn member(programs: &Path) -> Self {
+    pub(crate) fn member(programs: &Path) -> Self {
         Self::cluster(programs, 1).remove(0)
     }
 
-    pub fn cluster(programs: &Path, size: usize) -> Vec<Self> {
+    pub(crate) fn cluster(programs: &Path, size: usize) -> Vec<Self> {
         let spawn = |it: Bootstrap| {
             Self::spawn(programs, it.client_port, it.peer_port, |metrics| {
                 format!(
@@ -43,7 +43,7 @@ impl Server {
     }
 
     /// A gRPC proxy in front of this member, unless the programs have none.
-    pub fn proxy(&self) -> Option<Self> {
+    pub(crate) fn proxy(&self) -> Option<Self> {
         let client = free_port();
         let mut proxy = Self::spawn(&self.programs, client, 0, |metrics| {
             format!(
@@ -82,7 +82,7 @@ impl Server {
     }
 
     /// One of the programs, in this server's directory and with it as the endpoint.
-    pub fn command(&self, program: &str) -> Command {
+    pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = isolated_command(&self.programs.join(program), self.directory.path());
         command.env("ETCDCTL_ENDPOINTS", url(self.client_port));
         command.env("ETCDCTL_DIAL_TIMEOUT", format!("{TIMEOUT:?}"));

@@ -22,7 +22,7 @@ const WORKLOAD: [&str; 6] = [
     "endpoint hashkv",
 ];
 
-pub fn observe(task: &Task) -> Observations {
+pub(crate) fn observe(task: &Task) -> Observations {
     let members = Server::cluster(&task.programs, 3);
     let proxy = members[0].proxy();
     let mut observations = Observations::default();

@@ -12,7 +12,7 @@ use crate::gate::{Observations, Task};
 use crate::member::{Server, url};
 use crate::{corpus, fields, http};
 
-pub fn observe(task: &Task) -> Observations {
+pub(crate) fn observe(task: &Task) -> Observations {
     // Commands change the data, so each format has its own member.
     let formats = [("json", Signal::SIGTERM), ("fields", Signal::SIGINT)];
     thread::scope(|scope| {

@@ -12,7 +12,7 @@ use crate::operations::{downgrading_member, is_converted};
 use crate::program::Run;
 use crate::server::{Acknowledged, Client, Server};
 
-pub fn stop_at_random_moments(count: u64, older: &Path) -> Result<()> {
+pub(crate) fn stop_at_random_moments(count: u64, older: &Path) -> Result<()> {
     let (template, mut keys) = (Run::new(None, None), Acknowledged::new());
     downgrading_member(&template, &mut keys)?;
     // Enough for compactions, snapshots and the replay to take a while.

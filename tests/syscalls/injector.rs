@@ -30,13 +30,13 @@ const WRITES: &[&str] = &[
 
 /// One kind of call on one file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Site {
+pub(crate) struct Site {
     pub call: &'static str,
     pub file: String,
 }
 
 impl Site {
-    pub fn errors(&self) -> &'static [i32] {
+    pub(crate) fn errors(&self) -> &'static [i32] {
         match self.call {
             "open" => &[EIO, EMFILE],
             "create" => &[EIO, EMFILE, ENOSPC, EDQUOT],
@@ -45,13 +45,13 @@ impl Site {
         }
     }
 
-    pub fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         WRITES.contains(&self.call)
     }
 }
 
 #[derive(Clone, Debug)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The call with this number at a site fails. If the fault persists, so do all later calls that
     /// can have this error.
     Error {
@@ -130,7 +130,7 @@ struct Writeback {
 }
 
 #[derive(Default)]
-pub struct Injector {
+pub(crate) struct Injector {
     root: PathBuf,
     fault: Option<Fault>,
     /// Calls count from the first one on a file whose name contains this; `None`: not yet.
@@ -145,7 +145,7 @@ pub struct Injector {
 }
 
 impl Injector {
-    pub fn new(root: &Path, fault: Option<Fault>) -> Self {
+    pub(crate) fn new(root: &Path, fault: Option<Fault>) -> Self {
         Self {
             root: root.to_owned(),
             fault,
@@ -153,7 +153,7 @@ impl Injector {
         }
     }
 
-    pub fn decide(&mut self, call: &Call) -> Response {
+    pub(crate) fn decide(&mut self, call: &Call) -> Response {
         let Some(site) = self.site(call) else {
             return Response::Run;
         };
@@ -292,7 +292,7 @@ impl Injector {
     }
 
     /// Evicts the page cache, as a reboot does.
-    pub fn reboot(&mut self) {
+    pub(crate) fn reboot(&mut self) {
         for Writeback { file, lost, .. } in std::mem::take(&mut self.files).into_values() {
             let size = file.metadata().unwrap().len();
             for (page, stored) in lost {

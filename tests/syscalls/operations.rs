@@ -15,7 +15,7 @@ use crate::server::{Acknowledged, Client, Server, url};
 
 type Step<T> = fn(&Run, &mut Acknowledged) -> Result<T>;
 
-pub struct Operation {
+pub(crate) struct Operation {
     pub name: &'static str,
     /// Creates the files from which each run starts.
     pub prepare: Step<()>,
@@ -26,7 +26,7 @@ const fn operation(name: &'static str, prepare: Step<()>, run: Step<bool>) -> Op
     Operation { name, prepare, run }
 }
 
-pub const ALL: &[Operation] = &[
+pub(crate) const ALL: &[Operation] = &[
     operation("first_start", |_, _| Ok(()), start),
     operation("restart", crashed_member, start),
     operation("restart_of_first_layout", staged_member, start),
@@ -115,7 +115,7 @@ fn upstream_member(run: &Run, keys: &mut Acknowledged) -> Result<()> {
     )?)
 }
 
-pub fn downgrading_member(run: &Run, keys: &mut Acknowledged) -> Result<()> {
+pub(crate) fn downgrading_member(run: &Run, keys: &mut Acknowledged) -> Result<()> {
     with_member(run, keys, |server, _| {
         let enable = format!("--endpoints={} downgrade enable 3.6", server.client.url);
         run.sound(ETCDCTL, &enable).succeed()?;
@@ -145,7 +145,7 @@ fn require_after_restart(run: &Run, keys: &Acknowledged) -> Result<()> {
     Ok(())
 }
 
-pub fn is_converted(run: &Run) -> bool {
+pub(crate) fn is_converted(run: &Run) -> bool {
     let database = run.path("m/member/snap/db");
     database.exists()
         && !etcd_storage::store::is_native(&RealDisk, &database)

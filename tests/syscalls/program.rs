@@ -16,15 +16,15 @@ use tempfile::TempDir;
 use crate::injector::{Fault, Injector};
 use crate::seccomp;
 
-pub const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
-pub const ETCDCTL: &str = env!("CARGO_BIN_EXE_etcdctl");
-pub const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");
+pub(crate) const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
+pub(crate) const ETCDCTL: &str = env!("CARGO_BIN_EXE_etcdctl");
+pub(crate) const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");
 /// How long an operation may go on after a fault, before it counts as waiting for the disk to
 /// recover.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// One run of an operation. Faults hit the files below its working directory.
-pub struct Run {
+pub(crate) struct Run {
     directory: TempDir,
     pub fault: Option<Fault>,
     pub injector: Arc<Mutex<Injector>>,
@@ -33,7 +33,7 @@ pub struct Run {
     programs: AtomicU64,
 }
 
-pub struct Program<'a> {
+pub(crate) struct Program<'a> {
     run: &'a Run,
     child: Running,
     log: PathBuf,
@@ -41,7 +41,7 @@ pub struct Program<'a> {
 }
 
 impl Run {
-    pub fn new(template: Option<&Run>, fault: Option<Fault>) -> Self {
+    pub(crate) fn new(template: Option<&Run>, fault: Option<Fault>) -> Self {
         let directory = TempDir::new().unwrap();
         let root = directory.path().canonicalize().unwrap().join("root");
         match template {
@@ -61,23 +61,23 @@ impl Run {
         }
     }
 
-    pub fn path(&self, relative: &str) -> PathBuf {
+    pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.directory.path().join("root").join(relative)
     }
 
     /// Calls can fail from now on.
-    pub fn arm(&self) {
+    pub(crate) fn arm(&self) {
         self.injector.lock().armed_by = Some("");
     }
 
     /// Starts the program that gets the fault.
-    pub fn faulty(&self, program: &str, arguments: &str) -> Program<'_> {
+    pub(crate) fn faulty(&self, program: &str, arguments: &str) -> Program<'_> {
         let log = self.directory.path().join("faulty.log");
         self.spawn(Path::new(program), arguments, log, self.injector.clone())
     }
 
     /// Starts a program whose calls succeed. It skips syncs too, which saves time.
-    pub fn sound(&self, program: impl AsRef<Path>, arguments: &str) -> Program<'_> {
+    pub(crate) fn sound(&self, program: impl AsRef<Path>, arguments: &str) -> Program<'_> {
         let number = self.programs.fetch_add(1, Ordering::Relaxed);
         let log = self.directory.path().join(format!("{number}.log"));
         let injector = Arc::new(Injector::new(&self.path(""), None).into());
@@ -106,12 +106,12 @@ impl Run {
     }
 
     /// What the faulty program has printed.
-    pub fn output(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         fs::read_to_string(self.directory.path().join("faulty.log")).unwrap_or_default()
     }
 
     /// Whether a write has failed, and the program has neither repeated it nor named the error.
-    pub fn has_unreported_error(&self) -> bool {
+    pub(crate) fn has_unreported_error(&self) -> bool {
         let Some(Fault::Error { site, errno, .. }) = &self.fault else {
             return false;
         };
@@ -132,7 +132,7 @@ impl Run {
     }
 
     /// Whether the fault is so old that a program would have gone on by now.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         let fired_at = self.injector.lock().fired_at;
         matches!(self.fault, Some(Fault::Error { .. }))
             && fired_at.is_some_and(|at| at.elapsed() > PATIENCE)
@@ -140,16 +140,20 @@ impl Run {
 }
 
 impl Program<'_> {
-    pub fn output(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    pub fn status(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn status(&mut self) -> Option<ExitStatus> {
         self.child.0.try_wait().unwrap()
     }
 
     /// Waits for a condition. Returns false if the program has ended, or is stalled by the fault.
-    pub fn until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) -> Result<bool> {
+    pub(crate) fn until(
+        &mut self,
+        what: &str,
+        mut holds: impl FnMut(&Self) -> bool,
+    ) -> Result<bool> {
         let began = Instant::now();
         loop {
             let is_over = self.status().is_some() || self.is_faulty && self.run.is_stalled();
@@ -167,12 +171,12 @@ impl Program<'_> {
         }
     }
 
-    pub fn until_logged(&mut self, text: &str) -> Result<bool> {
+    pub(crate) fn until_logged(&mut self, text: &str) -> Result<bool> {
         self.until(text, |it| it.output().contains(text))
     }
 
     /// Waits for the end, and returns whether it was a success.
-    pub fn wait(&mut self) -> Result<bool> {
+    pub(crate) fn wait(&mut self) -> Result<bool> {
         let began = Instant::now();
         while self.status().is_none() {
             ensure!(
@@ -185,12 +189,12 @@ impl Program<'_> {
         self.end()
     }
 
-    pub fn succeed(mut self) -> Result<String> {
+    pub(crate) fn succeed(mut self) -> Result<String> {
         ensure!(self.wait()?, "fails: {}", self.last_words());
         Ok(self.output())
     }
 
-    pub fn stop(&mut self) -> Result<bool> {
+    pub(crate) fn stop(&mut self) -> Result<bool> {
         if self.status().is_none() {
             self.child.signal(Signal::SIGTERM);
         }
@@ -198,7 +202,7 @@ impl Program<'_> {
     }
 
     /// Kills it, once it has had time to log an error.
-    pub fn crash(&mut self) -> Result<()> {
+    pub(crate) fn crash(&mut self) -> Result<()> {
         let (run, is_faulty) = (self.run, self.is_faulty);
         run.injector.lock().armed_by.take_if(|_| is_faulty);
         self.until("a report", |_| !is_faulty || !run.has_unreported_error())?;
@@ -228,7 +232,7 @@ impl Program<'_> {
         Ok(status.success())
     }
 
-    pub fn last_words(&self) -> String {
+    pub(crate) fn last_words(&self) -> String {
         let output = self.output();
         let problem = output
             .lines()

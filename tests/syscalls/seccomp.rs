@@ -71,7 +71,7 @@ const CALLS: &[(libc::c_long, &str, Target, Option<Target>)] = &[
 ];
 
 /// A call that waits for its [`Response`].
-pub struct Call {
+pub(crate) struct Call {
     pub name: &'static str,
     pub number: libc::c_long,
     pub arguments: [u64; 6],
@@ -81,7 +81,7 @@ pub struct Call {
     pub process: PathBuf,
 }
 
-pub enum Response {
+pub(crate) enum Response {
     Run,
     /// Succeeds without running.
     Skip,
@@ -90,19 +90,19 @@ pub enum Response {
 
 impl Call {
     /// The file in the first argument.
-    pub fn descriptor(&self) -> PathBuf {
+    pub(crate) fn descriptor(&self) -> PathBuf {
         self.process.join(format!("fd/{}", self.arguments[0]))
     }
 
     /// A field of that descriptor in `/proc`.
-    pub fn descriptor_field(&self, name: &str, radix: u32) -> Option<u64> {
+    pub(crate) fn descriptor_field(&self, name: &str, radix: u32) -> Option<u64> {
         let path = self.process.join(format!("fdinfo/{}", self.arguments[0]));
         let text = fs::read_to_string(path).ok()?;
         let value = text.lines().find_map(|line| line.strip_prefix(name))?;
         u64::from_str_radix(value.trim(), radix).ok()
     }
 
-    pub fn memory(&self, address: u64, bytes: usize) -> Option<Vec<u8>> {
+    pub(crate) fn memory(&self, address: u64, bytes: usize) -> Option<Vec<u8>> {
         let mut buffer = vec![0; bytes];
         let memory = File::open(self.process.join("mem")).ok()?;
         let read = memory.read_at(&mut buffer, address).ok()?;
@@ -135,7 +135,7 @@ impl Call {
 }
 
 /// Starts a child whose calls `decide` gets, one at a time.
-pub fn spawn(
+pub(crate) fn spawn(
     command: &mut Command,
     decide: impl FnMut(&Call) -> Response + Send + 'static,
 ) -> io::Result<Child> {

@@ -15,26 +15,26 @@ use tonic::transport::Channel;
 use crate::program::{ETCD, Program, Run};
 
 /// The value and the revision of each key.
-pub type Acknowledged = BTreeMap<Bytes, (Bytes, i64)>;
+pub(crate) type Acknowledged = BTreeMap<Bytes, (Bytes, i64)>;
 
-pub struct Server<'a> {
+pub(crate) struct Server<'a> {
     pub program: Program<'a>,
     pub client: Client<'a>,
 }
 
-pub struct Client<'a> {
+pub(crate) struct Client<'a> {
     run: &'a Run,
     runtime: tokio::runtime::Runtime,
     pub url: String,
 }
 
-pub fn url(port: u16) -> String {
+pub(crate) fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
 impl<'a> Server<'a> {
     /// A member in the directory of its name. `spawn` gets its flags.
-    pub fn spawn(
+    pub(crate) fn spawn(
         run: &'a Run,
         name: &str,
         peer_port: u16,
@@ -52,18 +52,18 @@ impl<'a> Server<'a> {
     }
 
     /// The single member, with the fault.
-    pub fn faulty(run: &'a Run, flags: &str) -> Self {
+    pub(crate) fn faulty(run: &'a Run, flags: &str) -> Self {
         Self::spawn(run, "m", run.peer_port, |own| {
             run.faulty(ETCD, &format!("{own} {flags}"))
         })
     }
 
     /// The single member, once it serves.
-    pub fn sound(run: &'a Run, flags: &str) -> Result<Self> {
+    pub(crate) fn sound(run: &'a Run, flags: &str) -> Result<Self> {
         Self::of_program(run, Path::new(ETCD), flags)
     }
 
-    pub fn of_program(run: &'a Run, program: &Path, flags: &str) -> Result<Self> {
+    pub(crate) fn of_program(run: &'a Run, program: &Path, flags: &str) -> Result<Self> {
         let mut server = Self::spawn(run, "m", run.peer_port, |own| {
             run.sound(program, &format!("{own} {flags}"))
         });
@@ -75,13 +75,13 @@ impl<'a> Server<'a> {
         Ok(server)
     }
 
-    pub fn is_ready(&mut self) -> Result<bool> {
+    pub(crate) fn is_ready(&mut self) -> Result<bool> {
         self.program.until_logged("serving client traffic")
     }
 }
 
 impl<'a> Client<'a> {
-    pub fn new(run: &'a Run, url: String) -> Self {
+    pub(crate) fn new(run: &'a Run, url: String) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
@@ -93,7 +93,7 @@ impl<'a> Client<'a> {
     }
 
     /// `None` after an error, or if the fault stalls the call.
-    pub fn call<T>(
+    pub(crate) fn call<T>(
         &self,
         call: impl AsyncFnOnce(Channel) -> tonic::Result<tonic::Response<T>>,
     ) -> Option<T> {
@@ -122,7 +122,7 @@ impl<'a> Client<'a> {
     }
 
     /// Returns the revision.
-    pub fn put(&self, key: Bytes, value: Bytes) -> Option<i64> {
+    pub(crate) fn put(&self, key: Bytes, value: Bytes) -> Option<i64> {
         let put = pb::PutRequest {
             key,
             value,
@@ -133,7 +133,7 @@ impl<'a> Client<'a> {
     }
 
     /// Writes new keys. Returns whether all were acknowledged.
-    pub fn add(&self, acknowledged: &mut Acknowledged, count: usize, bytes: usize) -> bool {
+    pub(crate) fn add(&self, acknowledged: &mut Acknowledged, count: usize, bytes: usize) -> bool {
         (0..count).all(|_| {
             let key = Bytes::from(format!("key/{}", rand::random::<u64>()));
             let value = Bytes::from(key.repeat(bytes.div_ceil(key.len())));
@@ -144,12 +144,12 @@ impl<'a> Client<'a> {
     }
 
     /// Writes history, which a compaction removes.
-    pub fn add_garbage(&self, count: usize, bytes: usize) -> bool {
+    pub(crate) fn add_garbage(&self, count: usize, bytes: usize) -> bool {
         let value = Bytes::from(vec![b'x'; bytes]);
         (0..count).all(|_| self.put("garbage".into(), value.clone()).is_some())
     }
 
-    pub fn compact(&self, physical: bool) -> bool {
+    pub(crate) fn compact(&self, physical: bool) -> bool {
         self.put("garbage".into(), Bytes::new())
             .is_some_and(|revision| {
                 let request = pb::CompactionRequest { revision, physical };
@@ -158,14 +158,14 @@ impl<'a> Client<'a> {
             })
     }
 
-    pub fn defragment(&self) -> bool {
+    pub(crate) fn defragment(&self) -> bool {
         let request = pb::DefragmentRequest {};
         self.call(async |channel| MaintenanceClient::new(channel).defragment(request).await)
             .is_some()
     }
 
     /// A hash needs a checkpoint.
-    pub fn checkpoint(&self) -> bool {
+    pub(crate) fn checkpoint(&self) -> bool {
         self.call(async |channel| {
             MaintenanceClient::new(channel)
                 .hash(pb::HashRequest {})
@@ -175,7 +175,7 @@ impl<'a> Client<'a> {
     }
 
     /// How many acknowledged keys are missing or different.
-    pub fn missing(&self, acknowledged: &Acknowledged, serializable: bool) -> Result<usize> {
+    pub(crate) fn missing(&self, acknowledged: &Acknowledged, serializable: bool) -> Result<usize> {
         let range = pb::RangeRequest {
             key: "key/".into(),
             range_end: "key0".into(),
@@ -195,7 +195,7 @@ impl<'a> Client<'a> {
         Ok(acknowledged.len() - is_acknowledged.count())
     }
 
-    pub fn require(&self, acknowledged: &Acknowledged) -> Result<()> {
+    pub(crate) fn require(&self, acknowledged: &Acknowledged) -> Result<()> {
         let missing = self.missing(acknowledged, false)?;
         ensure!(missing == 0, "{missing} acknowledged keys are missing");
         Ok(())

@@ -36,7 +36,7 @@ const RESOLVING: &[(&str, &[&str])] = &[
         &[
             "crates/cluster/src/host/network.rs",
             "crates/base/src/failpoint/gofail.rs",
-            "crates/ctl/src/archive/metrics.rs",
+            "crates/tools/src/backup/archiver/metrics.rs",
         ],
     ),
     (
@@ -44,7 +44,7 @@ const RESOLVING: &[(&str, &[&str])] = &[
         &[
             "crates/cluster/src/host/network.rs",
             "crates/config/src/process.rs",
-            "crates/ctl/src/doctor/silent.rs",
+            "crates/tools/src/ctl/doctor/silent.rs",
             "crates/platform/src/net/dns.rs",
         ],
     ),

@@ -24,6 +24,10 @@ fn public_item(line: &str) -> Option<(&str, &str)> {
     let rest = line.trim_start().strip_prefix("pub ")?;
     // A field has its colon after the first word.
     let head = rest.split([':', '(', '<', '=', '{', ';']).next()?;
+    // In a macro, the name is a parameter.
+    if head.contains('$') {
+        return None;
+    }
     match words(head).collect::<Vec<_>>()[..] {
         [.., keyword, name] if TYPES.contains(&keyword) || OTHER_ITEMS.contains(&keyword) => {
             Some((keyword, name))
@@ -34,10 +38,18 @@ fn public_item(line: &str) -> Option<(&str, &str)> {
 
 /// The words of public signatures, fields and variants. Other crates use those types unnamed.
 fn interface(text: &str) -> Vec<&str> {
+    // This macro makes public fields of the types that it is given.
+    if text.contains("macro_rules! families") {
+        return text.lines().flat_map(words).collect();
+    }
     let mut found = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         let code = line.trim_start();
+        // A bound of a public implementation must be public too.
+        if let Some((bounds, _)) = code.strip_prefix("impl<").and_then(|it| it.split_once('>')) {
+            found.extend(words(bounds));
+        }
         if !code.starts_with("pub ") && !code.starts_with("type ") || code.starts_with("pub use ") {
             continue;
         }

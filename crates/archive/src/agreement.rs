@@ -217,7 +217,7 @@ fn shared(unchecked: Vec<(u64, FileError)>) -> Vec<(u64, Arc<FileError>)> {
 impl Catalog {
     /// Finds out whether two clusters wrote to a timeline, as a running clone of a member can with
     /// an archiver of its own. What they wrote after they diverged becomes unusable.
-    pub async fn check_agreement(
+    pub(crate) async fn check_agreement(
         &mut self,
         storage: &dyn Storage,
         id: TimelineId,

@@ -15,7 +15,7 @@ use etcd_base::pb::archivepb::BarrierResponse;
 
 /// A restore to a time may lack changes made this shortly before it, if they may also have been
 /// made after it.
-pub const TOLERANCE_MILLISECONDS: i64 = 1000;
+pub(crate) const TOLERANCE_MILLISECONDS: i64 = 1000;
 /// By how much a timestamp may precede the commit of its entry and still count as its time.
 const COMMIT_MILLISECONDS_MAX: i64 = 250;
 

@@ -16,6 +16,10 @@
 //! Deliberately absent: an index of files, which could be out of date.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    not(feature = "test-support"),
+    allow(unreachable_pub, reason = "test-support exports more")
+)]
 
 mod agreement;
 mod archiver;

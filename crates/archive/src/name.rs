@@ -63,7 +63,7 @@ impl TimelineId {
         u64::from(self.generation) << 32 | u64::from(self.nonce)
     }
 
-    pub fn of_number(cluster_id: ClusterId, restore_id: RestoreId, number: u64) -> Self {
+    pub(crate) fn of_number(cluster_id: ClusterId, restore_id: RestoreId, number: u64) -> Self {
         Self {
             generation: (number >> 32) as u32,
             nonce: number as u32,
@@ -107,7 +107,7 @@ impl fmt::Display for TimelineId {
 }
 
 /// Whether a directory of the archive holds a timeline.
-pub fn is_timeline(name: &str) -> bool {
+pub(crate) fn is_timeline(name: &str) -> bool {
     TimelineId::parse(name).is_some()
 }
 

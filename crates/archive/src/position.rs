@@ -52,7 +52,7 @@ impl fmt::Display for Digest {
 /// otherwise test guesses of an entry. Every log file of the timeline contains it. The default, for
 /// an unencrypted timeline, changes no digest.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct DigestKey(Option<[u8; 32]>);
+pub(crate) struct DigestKey(Option<[u8; 32]>);
 
 impl DigestKey {
     pub(super) fn random() -> Self {
@@ -98,7 +98,7 @@ pub(super) fn is_anchor(request: Option<&Request>) -> bool {
 
 /// The end of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogPosition {
+pub(crate) struct LogPosition {
     /// The last entry.
     pub index: u64,
     /// The last anchor. 0: none was seen, so the digest cannot be computed again.

@@ -103,7 +103,7 @@ impl Archive {
 
     /// The timelines that have a target, the best first. All of them are one history. Needs the
     /// directory for itself.
-    pub async fn timelines_of(
+    pub(crate) async fn timelines_of(
         &self,
         wanted: &RecoveryOptions,
         scratch: &Path,

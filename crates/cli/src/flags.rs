@@ -199,7 +199,7 @@ impl Flags {
             .copied()
     }
 
-    pub fn find_short(&self, letter: char) -> Option<&'static Flag> {
+    pub(crate) fn find_short(&self, letter: char) -> Option<&'static Flag> {
         let mut known = self.known.iter();
         known.find(|flag| flag.short == Some(letter)).copied()
     }

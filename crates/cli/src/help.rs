@@ -76,7 +76,7 @@ pub fn usage(path: &Path, reader: HelpReader) -> String {
 }
 
 /// The listed subcommands, sorted by name.
-pub fn listed_children(command: &Command, reader: HelpReader) -> Vec<&'static Command> {
+pub(crate) fn listed_children(command: &Command, reader: HelpReader) -> Vec<&'static Command> {
     let shown =
         |child: &&&Command| !child.hidden && (!child.beyond || reader == HelpReader::Person);
     let mut children: Vec<_> = command.children.iter().filter(shown).copied().collect();

@@ -109,7 +109,7 @@ impl Endpoint {
     }
 
     /// The text without its scheme.
-    pub fn without_scheme(&self) -> &str {
+    pub(crate) fn without_scheme(&self) -> &str {
         let text = self.text.as_str();
         if let Some((_, rest)) = text.split_once("://") {
             // The result is logged, so user information is left out.

@@ -91,7 +91,7 @@ fn is_known(text: &str) -> bool {
 pub mod text {
     pub const AUTH_FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
     pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-    pub const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";
+    pub(crate) const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";
     pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
     pub const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
     pub const INVALID_AUTH_TOKEN: &str = "etcdserver: invalid auth token";

@@ -47,7 +47,7 @@ const KEEP_ALIVE: Method = Method {
 };
 
 /// Keep-alive responses; ends when the lease is gone or no response arrived within its TTL.
-pub type KeepAlive = mpsc::Receiver<LeaseKeepAliveResponse>;
+pub(crate) type KeepAlive = mpsc::Receiver<LeaseKeepAliveResponse>;
 
 impl Client {
     /// Keeps a lease alive until the receiver is dropped: sends a request at once, then after every

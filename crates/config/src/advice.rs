@@ -9,7 +9,7 @@ use crate::model::Config;
 use crate::options::Opt;
 use crate::settings::{Origin, Settings};
 use crate::table::{OPTIONS, position};
-use etcd_platform::diagnostic::{Diagnostic, Fix, Step, Subject};
+use etcd_platform::diagnostic::{Diagnostic, Fix, FixStep, Subject};
 
 /// Where the operator writes a setting.
 enum Place<'a> {
@@ -85,7 +85,7 @@ impl Settings {
     /// The step that gives an option a value, such as ``set `ETCD_NAME=n1` in /etc/default/etcd``.
     pub fn assign(&self, option: &'static str, value: &str) -> Fix {
         let place = self.place(option);
-        Fix::from(Step::Set {
+        Fix::from(FixStep::Set {
             name: self.spelling(option),
             value: value.to_owned(),
             is_yaml: matches!(place, Place::Yaml(_)),
@@ -114,7 +114,7 @@ impl Settings {
 
     fn service_step(&self, verb: &'static str) -> Fix {
         let unit = self.provenance.unit.clone();
-        Fix::from(Step::Service { verb, unit })
+        Fix::from(FixStep::Service { verb, unit })
     }
 
     /// An option that is not set belongs where the others are.

@@ -50,7 +50,7 @@ const ALL_ALPHA: &str = "AllAlpha";
 const ALL_BETA: &str = "AllBeta";
 
 /// Every gate except the two collective ones, sorted by name.
-pub const GATES: &[Gate] = &[
+pub(crate) const GATES: &[Gate] = &[
     gate(
         "CompactHashCheck",
         Stage::Alpha,

@@ -14,7 +14,7 @@ pub const COMPATIBLE_VERSION: &str = env!("COMPATIBLE_VERSION");
 pub const RELEASE: &str = env!("RELEASE");
 
 /// The commit of release builds.
-pub const GIT_SHA: &str = env!("COMMIT");
+pub(crate) const GIT_SHA: &str = env!("COMMIT");
 
 /// Name and version of the compiler.
 pub const COMPILER: &str = env!("COMPILER");
@@ -104,7 +104,7 @@ pub(super) fn architecture() -> &'static str {
 }
 
 /// The four lines of `--version`. Programs parse the first.
-pub fn version_text() -> String {
+pub(crate) fn version_text() -> String {
     format!("etcd Version: {COMPATIBLE_VERSION}\n{}\n", release_text())
 }
 

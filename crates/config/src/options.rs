@@ -51,7 +51,7 @@ pub enum Group {
 }
 
 impl Group {
-    pub const LISTED: [Self; 9] = [
+    pub(crate) const LISTED: [Self; 9] = [
         Self::Member,
         Self::Clustering,
         Self::Security,
@@ -122,13 +122,13 @@ impl Opt {
         self
     }
 
-    pub const fn not_in_file(mut self) -> Self {
+    pub(crate) const fn not_in_file(mut self) -> Self {
         self.file_key = FileKey::None;
         self
     }
 
     /// Makes the option a file key only, without flag or variable.
-    pub const fn only_in_file(mut self) -> Self {
+    pub(crate) const fn only_in_file(mut self) -> Self {
         self.on_command_line = false;
         self
     }
@@ -152,13 +152,13 @@ impl Opt {
     }
 
     /// Sets an effective default that differs from the flag's.
-    pub const fn effectively(mut self, text: &'static str) -> Self {
+    pub(crate) const fn effectively(mut self, text: &'static str) -> Self {
         self.effective = Some(text);
         self
     }
 
     /// Marks an option that is accepted and ignored, for the given reason.
-    pub const fn no_effect(mut self, reason: &'static str) -> Self {
+    pub(crate) const fn no_effect(mut self, reason: &'static str) -> Self {
         self.support = Support::NoEffect(reason);
         self
     }
@@ -175,7 +175,7 @@ impl Opt {
     }
 
     /// The dotted path in a configuration file.
-    pub fn file_path(&self) -> Option<&'static str> {
+    pub(crate) fn file_path(&self) -> Option<&'static str> {
         match self.file_key {
             FileKey::Same => Some(self.name),
             FileKey::Path(path) => Some(path),
@@ -206,7 +206,7 @@ impl Opt {
     }
 
     /// The default as shown in help and samples.
-    pub fn shown_default(&self) -> &'static str {
+    pub(crate) fn shown_default(&self) -> &'static str {
         self.effective.unwrap_or(self.default)
     }
 }

@@ -21,7 +21,7 @@ pub enum Support {
 
 impl Support {
     /// Whether etcd 3.7 no longer has the option.
-    pub fn is_legacy(self) -> bool {
+    pub(crate) fn is_legacy(self) -> bool {
         !matches!(self, Self::Served | Self::NoEffect(_))
     }
 

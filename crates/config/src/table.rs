@@ -41,7 +41,7 @@ const V2_STAGES: &[&str] = &[
     "gone",
 ];
 /// The default rotation as etcd's help shows it.
-pub const LOG_ROTATION: &str =
+pub(crate) const LOG_ROTATION: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
 pub const OPTIONS: &[Opt] = &[
@@ -323,6 +323,6 @@ pub fn position(name: &str) -> Option<usize> {
 }
 
 /// The index of the option set by a flag or variable; file-only options have neither.
-pub fn position_of_flag(name: &str) -> Option<usize> {
+pub(crate) fn position_of_flag(name: &str) -> Option<usize> {
     position(name).filter(|at| OPTIONS[*at].on_command_line)
 }

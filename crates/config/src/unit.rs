@@ -22,7 +22,8 @@ use std::path::{Path, PathBuf};
 
 use super::environment_file;
 use super::sources::{Sources, lookup};
-pub use error::{UnitError, Unresolved};
+pub use error::UnitError;
+pub(crate) use error::Unresolved;
 use etcd_platform::diagnostic::Diagnostic;
 use syntax::{expand_variables, joined_lines, simple_command, split, split_prefixes, words};
 

@@ -20,7 +20,7 @@ pub(super) const ELECTION_MS_MAX: u64 = 50_000;
 /// Why a configuration was rejected.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("{text}")]
-pub struct ConfigError {
+pub(crate) struct ConfigError {
     /// etcd's error message.
     pub text: String,
     /// The option to check first.

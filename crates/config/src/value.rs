@@ -59,7 +59,7 @@ pub enum Value {
 
 impl Kind {
     /// Whether the flag may be given without a value.
-    pub fn is_bool(self) -> bool {
+    pub(crate) fn is_bool(self) -> bool {
         matches!(self, Self::Bool | Self::Ignored)
     }
 

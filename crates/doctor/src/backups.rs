@@ -15,7 +15,7 @@ const SNAPSHOT_MILLISECONDS_MAX: u64 = 2 * 3600 * 1000;
 /// The timer verifies daily.
 const VERIFICATION_MILLISECONDS_MAX: u64 = 3 * 24 * 3600 * 1000;
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     let mut findings: Vec<_> = table.active().filter_map(|it| judge(it, &table)).collect();

@@ -8,7 +8,7 @@ use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 /// As in `packaging/monitoring/etcd.rules.yml`.
 const REPAIR_SECONDS: f64 = 86_400.0;
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let members = facts.member_metrics().into_iter();
     let findings = members.flat_map(|(endpoint, metrics)| {
         let found = [

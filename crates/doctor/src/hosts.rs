@@ -60,7 +60,7 @@ impl Facts {
     }
 }
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut findings = Vec::new();
     for member in &facts.members {
         let mut warn = |code, problem, fix: Fix| {

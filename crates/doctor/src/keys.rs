@@ -6,7 +6,7 @@ use etcd_base::pb::inspectpb::Backup;
 use etcd_core::backups::BackupTable;
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     let running = table.active().filter(|it| it.is_running());

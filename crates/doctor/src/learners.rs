@@ -76,7 +76,7 @@ fn is_drill(endpoint: &EndpointFacts) -> Option<bool> {
     Some(ClusterId(endpoint.status.as_ref()?.header?.cluster_id).is_drill())
 }
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let pages = facts.member_metrics().into_iter();
     let ids = BTreeSet::from_iter(
         pages.flat_map(|(_, it)| it.active_labels("etcd_server_learner_hash_mismatch", "member")),

@@ -11,7 +11,7 @@ pub(super) const CERTIFICATE_DAYS_MIN: i64 = 30;
 
 const CHECK: &str = "run etcd config check --unit on its host for the details";
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut findings = addresses(&facts.members);
     let mut seen = Vec::new();
     for endpoint in &facts.endpoints {

@@ -9,7 +9,7 @@ use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 const USED_SHARE_MAX: f64 = 0.8;
 const EXHAUSTION_SECONDS: f64 = 600.0;
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let members = facts.member_metrics();
     let of_members = members
         .iter()

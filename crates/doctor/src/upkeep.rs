@@ -11,7 +11,7 @@ const AUTO_COMPACTION: &str = "etcd_server_auto_compaction_enabled";
 const HISTORY_REVISIONS_MIN: f64 = 100.0;
 const COMPACTION_AGE_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 
-pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut members = facts.member_metrics();
     members
         .retain(|(endpoint, it)| endpoint.status.is_some() && it.value(AUTO_COMPACTION).is_some());

@@ -3,6 +3,11 @@
 //! This crate owns time and concurrency. Decisions about data belong to the core, configuration to
 //! the caller.
 
+#![cfg_attr(
+    not(feature = "test-support"),
+    allow(unreachable_pub, reason = "test-support exports more")
+)]
+
 pub mod node;
 pub mod status;
 #[cfg(any(test, feature = "test-support"))]

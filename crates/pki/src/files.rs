@@ -65,7 +65,7 @@ pub fn write(path: &Path, contents: impl AsRef<[u8]>, access: FileAccess) -> Res
 }
 
 /// Replaces files of one directory in immediate succession, after all of them are on disk.
-pub fn write_together(files: &[(&Path, &[u8])], access: FileAccess) -> Result<(), Error> {
+pub(crate) fn write_together(files: &[(&Path, &[u8])], access: FileAccess) -> Result<(), Error> {
     let stage = |(path, contents): &(&Path, &[u8])| {
         let staged = StagedFile::new(path, ".new");
         // Exclusive creation does not follow a link that the directory's owner has planted.

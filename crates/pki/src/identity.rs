@@ -40,7 +40,7 @@ impl HostIdentity {
         parsed.transpose().map_err(corrupt)
     }
 
-    pub fn has_key_of(&self, state: &PkiState) -> bool {
+    pub(crate) fn has_key_of(&self, state: &PkiState) -> bool {
         self.key == state.host_key.pem()
     }
 

@@ -14,12 +14,12 @@ use etcd_pki::{PkiStore, names};
 pub const IDENTITY_VARIABLE: &str = "ETCD_BACKUP_IDENTITY_FILE";
 pub const RECIPIENTS_VARIABLE: &str = "ETCD_BACKUP_RECIPIENTS";
 
-pub const IDENTITY: Flag = Flag::list(
+pub(crate) const IDENTITY: Flag = Flag::list(
     "identity",
     "age identity file with the key of an encrypted backup; can be repeated (default: $ETCD_BACKUP_IDENTITY_FILE, or this host's archive key)",
 )
 .beyond();
-pub const ALLOW_UNENCRYPTED: Flag = Flag::bool(
+pub(crate) const ALLOW_UNENCRYPTED: Flag = Flag::bool(
     "allow-unencrypted",
     "read unencrypted files although a key is configured",
 )
@@ -87,7 +87,7 @@ pub fn given(invocation: &Invocation, name: &str) -> Result<Option<String>, Fail
     }
 }
 
-pub fn given_list(invocation: &Invocation, name: &str) -> Result<Vec<String>, Failure> {
+pub(crate) fn given_list(invocation: &Invocation, name: &str) -> Result<Vec<String>, Failure> {
     let values = invocation.flags.list(name);
     if invocation.flags.is_given(name) && values.iter().all(|it| it.trim().is_empty()) {
         return Err(Failure::args(format!("--{name} is empty")));
@@ -127,7 +127,7 @@ impl ReaderKeys {
     }
 
     /// `variables` apply unless the process has its own.
-    pub fn with_defaults(
+    pub(crate) fn with_defaults(
         invocation: &Invocation,
         variables: &[(String, String)],
     ) -> Result<Self, Failure> {
@@ -169,7 +169,7 @@ impl ReaderKeys {
 
     /// This host's default keys, if they can be read. With them, a listing also compares the files
     /// of several archivers.
-    pub fn for_listing(variables: &[(String, String)]) -> Self {
+    pub(crate) fn for_listing(variables: &[(String, String)]) -> Self {
         let keys = Self::new(&[], true, variables).ok();
         keys.filter(|it| it.keyring.is_ok()).unwrap_or_default()
     }
@@ -241,7 +241,7 @@ impl ReaderKeys {
     }
 
     /// The files that record that a backup with these keys has been verified with a recovery key.
-    pub fn verification_records(&self, keys: Option<KeySet>) -> Vec<String> {
+    pub(crate) fn verification_records(&self, keys: Option<KeySet>) -> Vec<String> {
         let (keyring, recovery) = (self.keyring(), keys.iter().flat_map(KeySet::recovery_keys));
         let held = recovery.filter(|id| keyring.has(**id));
         held.map(|id| id.verification_record()).collect()
@@ -249,7 +249,7 @@ impl ReaderKeys {
 }
 
 /// The keys of an encrypted snapshot file, unless it was renamed.
-pub fn keys_in_name(snapshot: &Path) -> Option<KeySet> {
+pub(crate) fn keys_in_name(snapshot: &Path) -> Option<KeySet> {
     let stem = snapshot.file_name()?.to_str()?.strip_suffix(".db.age")?;
     stem.split('-').find_map(KeySet::parse)
 }

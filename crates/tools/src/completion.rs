@@ -8,7 +8,7 @@ use clap_complete::Shell;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation, clap};
 
-pub static COMMAND: Command = Command {
+pub(crate) static COMMAND: Command = Command {
     name: "completion",
     usage: "[bash|zsh|fish|powershell]",
     group: etcd_cli::groups::UTILITY,

@@ -32,7 +32,7 @@ const fn hidden<const N: usize>(mut flags: [Flag; N]) -> [Flag; N] {
 }
 
 /// The format of the output.
-pub const WRITE_OUT: Flag = Flag::text(
+pub(crate) const WRITE_OUT: Flag = Flag::text(
     "write-out",
     "output format: fields, json, protobuf, simple or table",
 )
@@ -40,7 +40,7 @@ pub const WRITE_OUT: Flag = Flag::text(
 .or("simple")
 .offering(&["fields", "json", "protobuf", "simple", "table"]);
 
-pub static FLAGS: [Flag; 21] = hidden([
+pub(crate) static FLAGS: [Flag; 21] = hidden([
     Flag::list("endpoints", "server endpoints, separated by commas").or("127.0.0.1:2379"),
     Flag::bool("debug", "print the settings in effect to stderr"),
     WRITE_OUT,
@@ -114,7 +114,7 @@ const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_EN
 
 /// Client settings, before TLS files are read and a connection is made.
 #[derive(Clone)]
-pub struct Spec {
+pub(crate) struct Spec {
     /// Everything but TLS.
     pub client: ClientConfig,
     pub tls: TlsOptions,
@@ -122,7 +122,7 @@ pub struct Spec {
 
 impl Spec {
     /// Reads the TLS files and returns the client's configuration.
-    pub fn config(&self) -> Result<ClientConfig, Failure> {
+    pub(crate) fn config(&self) -> Result<ClientConfig, Failure> {
         Ok(ClientConfig {
             tls: self.tls.load().map_err(Failure::args)?,
             ..self.client.clone()
@@ -130,7 +130,7 @@ impl Spec {
     }
 
     /// Creates the client and logs in.
-    pub async fn connect(&self) -> Result<Client, Failure> {
+    pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         let connected = Client::connect(self.config()?).await;
         connected.map_err(|error| Failure::new(code::BAD_CONNECTION, error))
     }
@@ -158,14 +158,14 @@ impl Spec {
     }
 
     /// These settings, restricted to a single endpoint.
-    pub fn at(&self, endpoint: &str) -> Self {
+    pub(crate) fn at(&self, endpoint: &str) -> Self {
         let mut spec = self.clone();
         spec.client.endpoints = vec![endpoint.to_owned()];
         spec
     }
 
     /// Without log output, for clients whose failures are no errors.
-    pub fn quiet(mut self) -> Self {
+    pub(crate) fn quiet(mut self) -> Self {
         self.client.logger = Logger::silent();
         self
     }
@@ -173,14 +173,14 @@ impl Spec {
 
 /// Whether watches ask for fragments. Only with a receive limit: etcd takes quadratic time to
 /// fragment a response.
-pub fn needs_fragments(flags: &Flags) -> bool {
+pub(crate) fn needs_fragments(flags: &Flags) -> bool {
     let limit = usize::try_from(flags.int("max-recv-bytes"));
     matches!(limit, Ok(1..ClientConfig::RESPONSE_BYTES_MAX))
 }
 
 /// Interprets the global flags of an invocation.
 #[allow(async_fn_in_trait, reason = "commands run on one thread")]
-pub trait GlobalFlags {
+pub(crate) trait GlobalFlags {
     /// Creates a client from flags and environment; also returns the output format.
     async fn connect(&mut self) -> Result<(Client, Display), Failure>;
 
@@ -397,7 +397,7 @@ fn variable_of(flag: &str) -> String {
 }
 
 /// Parses `user[:password]`; prompts if neither source has a password.
-pub fn user_and_password(
+pub(crate) fn user_and_password(
     user: String,
     password: String,
     prompt: &str,

@@ -26,7 +26,7 @@ pub(super) fn remove_byte_order_marks(line: &mut Vec<u8>) -> std::io::Result<()>
 /// Reads standard input line by line with its own buffer. A `put` inside a transaction that reads
 /// its value from standard input therefore continues after this buffer, which is usually the end of
 /// input.
-pub struct Lines<R = File> {
+pub(crate) struct Lines<R = File> {
     input: BufReader<R>,
     /// Whether the input is interactive; ending the input then aborts.
     pub is_terminal: bool,
@@ -38,7 +38,7 @@ pub struct Lines<R = File> {
 }
 
 impl Lines {
-    pub fn open() -> std::io::Result<Self> {
+    pub(crate) fn open() -> std::io::Result<Self> {
         let input = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
         let is_terminal = input.is_terminal();
         Ok(Self::new(input, is_terminal))
@@ -46,7 +46,7 @@ impl Lines {
 }
 
 impl<R: Read> Lines<R> {
-    pub fn new(input: R, is_terminal: bool) -> Self {
+    pub(crate) fn new(input: R, is_terminal: bool) -> Self {
         Self {
             input: BufReader::with_capacity(4096, input),
             is_terminal,
@@ -56,7 +56,7 @@ impl<R: Read> Lines<R> {
     }
 
     /// The next line without its line ending; `None` at the end of input.
-    pub fn next_line(&mut self) -> std::io::Result<Option<Vec<u8>>> {
+    pub(crate) fn next_line(&mut self) -> std::io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
         self.input.read_until(b'\n', &mut line)?;
         let is_terminated = line.ends_with(b"\n");
@@ -80,7 +80,7 @@ impl<R: Read> Lines<R> {
     }
 
     /// Whether text follows, as far as it has been read: more of it may never come.
-    pub fn has_text_left(&self) -> bool {
+    pub(crate) fn has_text_left(&self) -> bool {
         !self.input.buffer().trim_ascii().is_empty()
     }
 }

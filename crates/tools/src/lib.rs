@@ -1,27 +1,25 @@
-//! The programs `etcdctl` ([`ctl`]) and `etcdutl` ([`utl`]), and what they share with each other and
-//! with `etcd cluster`: flags, archive keys, output formats, prompts and progress bars.
+//! The programs `etcdctl` ([`ctl`]) and `etcdutl` ([`utl`]), and what they share with each other
+//! and with `etcd cluster`: backups, flags, archive keys, output formats, and prompts.
 
 #![forbid(unsafe_code)]
 
 pub mod archive_keys;
 pub mod backup;
-pub mod completion;
-pub mod ctl;
-pub mod global;
-pub mod input;
+mod completion;
+mod ctl;
+mod global;
+mod input;
 pub mod latest_state;
 mod local_member;
-pub mod man;
-pub mod print;
-pub mod progress;
-pub mod prompt;
+mod man;
+mod print;
+mod progress;
+mod prompt;
 pub mod recovery_flags;
 pub mod scratch;
 pub mod signals;
 pub mod utl;
-pub mod version;
-
-pub use global::{GlobalFlags, WRITE_OUT};
+mod version;
 
 use etcd_cli::Program;
 

@@ -20,7 +20,10 @@ const CHOSEN: [&str; 6] = [
 
 /// The endpoints and TLS files, if the caller can read them and has not asked for another cluster
 /// or other files.
-pub fn connection(invocation: &Invocation, given: &[String]) -> Option<(Vec<String>, TlsOptions)> {
+pub(crate) fn connection(
+    invocation: &Invocation,
+    given: &[String],
+) -> Option<(Vec<String>, TlsOptions)> {
     if CHOSEN.iter().any(|flag| invocation.flags.is_given(flag)) {
         return None;
     }

@@ -5,7 +5,7 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation, clap};
 use etcd_config::COMPATIBLE_VERSION;
 
-pub static COMMAND: Command = Command {
+pub(crate) static COMMAND: Command = Command {
     name: "__man",
     usage: "<directory>",
     short: "Writes man pages into a directory",

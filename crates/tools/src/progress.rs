@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A progress bar for work of known length.
-pub struct Bar {
+pub(crate) struct Bar {
     terminal: Option<ProgressBar>,
     total: u64,
     done: AtomicU64,
@@ -20,7 +20,7 @@ pub struct Bar {
 
 impl Bar {
     /// A bar that is shown even if stderr is not a terminal. `unit`: what is counted.
-    pub fn always(total: u64, unit: &str) -> Self {
+    pub(crate) fn always(total: u64, unit: &str) -> Self {
         let bar = Self {
             terminal: on_terminal(|| counting(total, unit)),
             total,
@@ -32,7 +32,7 @@ impl Bar {
         bar
     }
 
-    pub fn add(&self, count: u64) {
+    pub(crate) fn add(&self, count: u64) {
         self.done.fetch_add(count, Ordering::Relaxed);
         match &self.terminal {
             Some(bar) => bar.inc(count),
@@ -40,7 +40,7 @@ impl Bar {
         }
     }
 
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         if let Some(bar) = &self.terminal {
             bar.finish_and_clear();
         }
@@ -73,26 +73,26 @@ impl Bar {
 }
 
 /// A progress indicator on a terminal, nothing elsewhere. Removed when dropped.
-pub struct Shown(Option<ProgressBar>);
+pub(crate) struct Shown(Option<ProgressBar>);
 
 impl Shown {
     /// For work during which something else is shown.
-    pub fn nothing() -> Self {
+    pub(crate) fn nothing() -> Self {
         Self(None)
     }
 
-    pub fn add(&self, count: u64) {
+    pub(crate) fn add(&self, count: u64) {
         if let Some(bar) = &self.0 {
             bar.inc(count);
         }
     }
 
-    pub fn is_visible(&self) -> bool {
+    pub(crate) fn is_visible(&self) -> bool {
         self.0.is_some()
     }
 
     /// Updates the message.
-    pub fn say(&self, message: impl FnOnce() -> String) {
+    pub(crate) fn say(&self, message: impl FnOnce() -> String) {
         if let Some(bar) = &self.0 {
             bar.set_message(message());
         }
@@ -108,7 +108,7 @@ impl Drop for Shown {
 }
 
 /// A bar that counts bytes; only shown on terminals.
-pub fn bytes(total: u64) -> Shown {
+pub(crate) fn bytes(total: u64) -> Shown {
     Shown(on_terminal(|| {
         let template = "{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
         ProgressBar::new(total).with_style(style(template))
@@ -116,7 +116,7 @@ pub fn bytes(total: u64) -> Shown {
 }
 
 /// A spinner for work of unknown length; only shown on terminals.
-pub fn spinner(message: impl Into<String>) -> Shown {
+pub(crate) fn spinner(message: impl Into<String>) -> Shown {
     Shown(on_terminal(|| {
         let bar = ProgressBar::new_spinner().with_style(style("{spinner} {msg} {elapsed}"));
         bar.set_message(message.into());

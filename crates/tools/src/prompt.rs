@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
 
-pub fn password(question: &str) -> Result<Vec<u8>, Failure> {
+pub(crate) fn password(question: &str) -> Result<Vec<u8>, Failure> {
     let mut out = std::io::stdout();
     write!(out, "{question}")?;
     out.flush()?;
@@ -46,7 +46,7 @@ fn without_echo<T>(read: impl FnOnce() -> T) -> T {
 
 /// Reads one line byte by byte and without a buffer, so that the rest of the input remains for the
 /// next prompt, even if that is one of another process: scripts can be given all passwords at once.
-pub fn read_line() -> std::io::Result<Vec<u8>> {
+pub(crate) fn read_line() -> std::io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let mut byte = [0];
     let mut input = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);

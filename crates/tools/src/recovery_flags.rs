@@ -21,13 +21,13 @@ pub const FROM: Flag = Flag::text(
     "archive location: a directory, s3://bucket/directory, gs://… or az://…",
 )
 .beyond();
-pub const TIMELINE: Flag = Flag::text(
+pub(crate) const TIMELINE: Flag = Flag::text(
     "timeline",
     "cluster or timeline in the archive, if ambiguous: see `etcdutl backup list` (alias: --chain)",
 )
 .alias("chain")
 .beyond();
-pub const AT: Flag = Flag::text(
+pub(crate) const AT: Flag = Flag::text(
     "at",
     "recovery target time, such as \"2026-12-23 10:15:30\" or \"10 minutes ago\"",
 )
@@ -38,7 +38,7 @@ pub const INDEX: Flag = Flag::uint(
     "recovery target raft index (inclusive), as printed for restoring the other members",
 )
 .beyond();
-pub const ACCEPT_EARLIER: Flag = Flag::bool(
+pub(crate) const ACCEPT_EARLIER: Flag = Flag::bool(
     "accept-earlier",
     "if the archive does not cover the target, restore the nearest earlier point instead of failing",
 )

@@ -32,7 +32,7 @@ pub fn private_scratch(parent: &Path) -> Result<ScratchDirectory, Failure> {
 }
 
 /// Has files removed if one of those signals ends the process.
-pub fn remove_on_signal(files: &[PathBuf]) -> io::Result<()> {
+pub(crate) fn remove_on_signal(files: &[PathBuf]) -> io::Result<()> {
     let mut created = CREATED.lock();
     if created.is_none() {
         handle_signals()?;

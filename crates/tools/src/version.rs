@@ -5,7 +5,7 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation, help};
 use etcd_config::{COMPATIBLE_VERSION, release_text};
 
-pub static COMMAND: Command = Command {
+pub(crate) static COMMAND: Command = Command {
     name: "version",
     group: etcd_cli::groups::UTILITY,
     short: "Prints the versions of this program and its API",
@@ -19,7 +19,7 @@ pub static COMMAND: Command = Command {
     ..Command::NEW
 };
 
-pub static OPTIONS: Command = Command {
+pub(crate) static OPTIONS: Command = Command {
     name: "options",
     group: etcd_cli::groups::UTILITY,
     short: "Lists the global flags",

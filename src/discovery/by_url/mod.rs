@@ -24,7 +24,7 @@ use etcd_platform::logging::GoDuration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UrlError {
+pub(crate) enum UrlError {
     #[error("discovery: size key not found")]
     SizeNotFound,
     #[error("discovery: size key is bad")]
@@ -46,11 +46,11 @@ pub enum UrlError {
 }
 
 impl UrlError {
-    pub fn has_fix_by_member_change(&self) -> bool {
+    pub(crate) fn has_fix_by_member_change(&self) -> bool {
         matches!(self, Self::Full | Self::DuplicateId)
     }
 
-    pub fn fix(&self) -> &'static str {
+    pub(crate) fn fix(&self) -> &'static str {
         match self {
             Self::SizeNotFound | Self::BadSize | Self::BadEndpoint(_) => {
                 "--discovery must be the URL of a token, whose key _config/size has the number of members"
@@ -193,7 +193,7 @@ impl Registry {
 }
 
 /// Registers this member, whose `name=url,…` is `own`, and waits for the others.
-pub async fn join(
+pub(crate) async fn join(
     url: &DiscoveryUrl,
     id: MemberId,
     own: &InitialCluster,

@@ -17,7 +17,7 @@ use crate::gate::Observations;
 /// More than there are cores, because a start also waits for an election.
 const STARTS_AT_ONCE: usize = 6;
 
-pub struct Search<'a> {
+pub(super) struct Search<'a> {
     programs: &'a Path,
     options: &'a Options,
     observations: Mutex<Observations>,
@@ -25,7 +25,7 @@ pub struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub fn new(programs: &'a Path, options: &'a Options) -> Self {
+    pub(super) fn new(programs: &'a Path, options: &'a Options) -> Self {
         Self {
             programs,
             options,
@@ -34,15 +34,15 @@ impl<'a> Search<'a> {
         }
     }
 
-    pub fn alone(&self, setting: &Setting<'_>, timeout: Duration) -> bool {
+    pub(super) fn alone(&self, setting: &Setting<'_>, timeout: Duration) -> bool {
         self.attempt(std::slice::from_ref(setting), timeout).is_ok()
     }
 
-    pub fn together(&self, settings: Vec<Setting<'_>>, timeout: Duration) {
+    pub(super) fn together(&self, settings: Vec<Setting<'_>>, timeout: Duration) {
         in_parallel(pack(settings), |batch| self.bisect(batch, timeout));
     }
 
-    pub fn finish(self) -> Observations {
+    pub(super) fn finish(self) -> Observations {
         println!("settings: {} starts", self.starts.into_inner());
         self.observations.into_inner()
     }
@@ -119,7 +119,7 @@ fn pack(settings: Vec<Setting<'_>>) -> Vec<Vec<Setting<'_>>> {
 }
 
 /// The results are in the order of the items.
-pub fn in_parallel<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
+pub(super) fn in_parallel<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let queue = Mutex::new(items.into_iter().enumerate());
     let next = || queue.lock().next();
     let results = Mutex::new(std::collections::BTreeMap::new());

@@ -18,7 +18,7 @@ use options::{Options, Setting};
 /// For starts that may well hang. If a busy machine exceeds it, no check fails.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub fn observe(task: &Task) -> Observations {
+pub(crate) fn observe(task: &Task) -> Observations {
     let options = Options::read();
     let search = Search::new(&task.programs, &options);
     if let Err(error) = start::start(&task.programs, &options, &[], TIMEOUT) {

@@ -10,9 +10,9 @@ const FILE: &str = "probes/options.txt";
 /// Joins a value and the settings that give it a meaning: `value & option=value`.
 const AND: &str = " & ";
 /// The value of a flag or variable that is set but empty.
-pub const EMPTY: &str = "(empty)";
+pub(super) const EMPTY: &str = "(empty)";
 /// The value of a flag without `=`.
-pub const BARE: &str = "(bare)";
+pub(super) const BARE: &str = "(bare)";
 
 /// Values of every YAML type. As flags and variables have no types, they get the texts.
 const YAML_EMPTY: &[&str] = &["null", "\"\"", "[]"];
@@ -23,7 +23,7 @@ const TEXTS: &[&str] = &[
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Form {
+pub(super) enum Form {
     Flag,
     Variable,
     Yaml,
@@ -35,7 +35,7 @@ const FORMS: [(Form, &str); 3] = [
     (Form::Yaml, "yaml"),
 ];
 
-pub struct Opt {
+pub(super) struct Opt {
     pub name: String,
     /// The dotted path in a configuration file.
     pub key: String,
@@ -57,7 +57,7 @@ impl Opt {
     }
 
     /// Writes the text of a flag in a form.
-    pub fn render(&self, form: Form, text: &str) -> String {
+    pub(super) fn render(&self, form: Form, text: &str) -> String {
         let is_plain = self.kind == "number" || text.parse::<bool>().is_ok();
         match form {
             Form::Yaml if self.has("list") => format!("{:?}", Vec::from_iter(text.split(','))),
@@ -87,7 +87,7 @@ impl Opt {
 
 /// An entry of the corpus, parsed.
 #[derive(Clone)]
-pub struct Setting<'a> {
+pub(super) struct Setting<'a> {
     pub entry: Entry,
     pub form: Form,
     /// The option and its value, then its companions.
@@ -96,7 +96,7 @@ pub struct Setting<'a> {
 
 impl Setting<'_> {
     /// Equal for settings that a program probably treats alike.
-    pub fn class(&self) -> (Form, [String; 3]) {
+    pub(super) fn class(&self) -> (Form, [String; 3]) {
         let (option, value) = &self.parts[0];
         let kind = match option.kind.as_str() {
             "word" | "address" | "listed" => option.name.clone(),
@@ -107,12 +107,12 @@ impl Setting<'_> {
     }
 
     /// A section replaces its keys, so it cannot share a start with any of them.
-    pub fn is_section(&self) -> bool {
+    pub(super) fn is_section(&self) -> bool {
         self.parts[0].0.kind == "section"
     }
 
     /// Settings with a common claim can hide or cause each other's errors, and never share a start.
-    pub fn claims(&self) -> Vec<String> {
+    pub(super) fn claims(&self) -> Vec<String> {
         let mut claims = Vec::new();
         for (option, value) in &self.parts {
             claims.push(option.name.trim_start_matches("experimental-").to_owned());
@@ -131,10 +131,10 @@ impl Setting<'_> {
     }
 }
 
-pub struct Options(Vec<Opt>);
+pub(super) struct Options(Vec<Opt>);
 
 impl Options {
-    pub fn read() -> Self {
+    pub(super) fn read() -> Self {
         let mut options = Vec::new();
         let mut section = String::new();
         for line in corpus::lines(&corpus::path(FILE)) {
@@ -158,13 +158,13 @@ impl Options {
         Self(options)
     }
 
-    pub fn get(&self, name: &str) -> &Opt {
+    pub(super) fn get(&self, name: &str) -> &Opt {
         let option = self.0.iter().find(|it| it.name == name || it.key == name);
         option.unwrap_or_else(|| panic!("add the option {name} to tests/compat/{FILE}"))
     }
 
     /// An option that is not in the file would never be recorded.
-    pub fn assert_complete(&self, programs: &Path) {
+    pub(super) fn assert_complete(&self, programs: &Path) {
         let directory = tempfile::tempdir().unwrap();
         let mut command = isolated_command(&programs.join("etcd"), directory.path());
         let mut help = Process::spawn(command.arg("--help"));
@@ -176,7 +176,7 @@ impl Options {
         }
     }
 
-    pub fn setting(&self, entry: &Entry) -> Setting<'_> {
+    pub(super) fn setting(&self, entry: &Entry) -> Setting<'_> {
         let (form, name) = entry.subject.split_once(' ').unwrap();
         let mut values = entry.value.split(AND);
         let mut parts = vec![(self.get(name), values.next().unwrap().to_owned())];
@@ -192,7 +192,7 @@ impl Options {
     }
 
     /// Everything that a recording tries.
-    pub fn candidates(&self) -> Vec<Setting<'_>> {
+    pub(super) fn candidates(&self) -> Vec<Setting<'_>> {
         let mut entries = std::collections::BTreeSet::new();
         for option in &self.0 {
             for (form, word) in FORMS {

@@ -32,7 +32,7 @@ static CERTIFICATE: LazyLock<[String; 2]> = LazyLock::new(|| {
 });
 
 /// Whether a new member becomes ready with these settings, which have the same form.
-pub fn start(
+pub(super) fn start(
     programs: &Path,
     options: &Options,
     settings: &[Setting<'_>],

@@ -1,22 +1,22 @@
 //! Stands in for `prost` in the generated code of the messages that `build.rs` lists, where prost
 //! is stricter than etcd (ADR 47).
 
-pub use prost::*;
+pub(super) use prost::*;
 
 /// Levels of transactions in a decoded message, the outermost included. It bounds the stack of all
 /// code that visits them. The default of `--max-txn-ops` allows 128.
 pub const TXN_DEPTH_MAX: usize = 256;
 pub const TXN_TOO_DEEP: &str = "transactions are nested more than 256 deep";
 
-pub mod encoding {
-    pub use prost::encoding::*;
+pub(super) mod encoding {
+    pub(crate) use prost::encoding::*;
 
     /// Replaces prost's recursion limit, which is fixed and depends on what encloses a transaction.
-    pub mod message {
+    pub(crate) mod message {
         use std::cell::Cell;
 
         use bytes::Buf;
-        pub use prost::encoding::message::*;
+        pub(crate) use prost::encoding::message::*;
         use prost::encoding::{DecodeContext, WireType};
         use prost::{DecodeError, Message};
 
@@ -27,7 +27,7 @@ pub mod encoding {
             static DEPTH: Cell<usize> = const { Cell::new(0) };
         }
 
-        pub fn merge_repeated<M: Message + Default>(
+        pub(crate) fn merge_repeated<M: Message + Default>(
             wire_type: WireType,
             messages: &mut Vec<M>,
             buffer: &mut impl Buf,
@@ -52,7 +52,7 @@ pub mod encoding {
     }
 
     /// Accepts and preserves strings that are not UTF-8.
-    pub mod string {
+    pub(crate) mod string {
         use bytes::{Buf, BufMut};
         use prost::DecodeError;
         use prost::encoding::{
@@ -61,27 +61,27 @@ pub mod encoding {
 
         use crate::pb::names::{escape, unescape};
 
-        pub fn encode(tag: u32, value: &str, buffer: &mut impl BufMut) {
+        pub(crate) fn encode(tag: u32, value: &str, buffer: &mut impl BufMut) {
             let bytes = unescape(value);
             encode_key(tag, WireType::LengthDelimited, buffer);
             encode_varint(bytes.len() as u64, buffer);
             buffer.put_slice(&bytes);
         }
 
-        pub fn encode_repeated(tag: u32, values: &[String], buffer: &mut impl BufMut) {
+        pub(crate) fn encode_repeated(tag: u32, values: &[String], buffer: &mut impl BufMut) {
             values.iter().for_each(|value| encode(tag, value, buffer));
         }
 
-        pub fn encoded_len(tag: u32, value: &str) -> usize {
+        pub(crate) fn encoded_len(tag: u32, value: &str) -> usize {
             let length = unescape(value).len();
             key_len(tag) + encoded_len_varint(length as u64) + length
         }
 
-        pub fn encoded_len_repeated(tag: u32, values: &[String]) -> usize {
+        pub(crate) fn encoded_len_repeated(tag: u32, values: &[String]) -> usize {
             values.iter().map(|value| encoded_len(tag, value)).sum()
         }
 
-        pub fn merge(
+        pub(crate) fn merge(
             wire_type: WireType,
             value: &mut String,
             buffer: &mut impl Buf,
@@ -93,7 +93,7 @@ pub mod encoding {
             Ok(())
         }
 
-        pub fn merge_repeated(
+        pub(crate) fn merge_repeated(
             wire_type: WireType,
             values: &mut Vec<String>,
             buffer: &mut impl Buf,

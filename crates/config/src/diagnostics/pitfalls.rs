@@ -13,7 +13,7 @@ use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::net::Url;
 use etcd_platform::tls::{self, Rejection, Roots, ServerOptions};
 
-pub const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
+pub(crate) const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
 
 fn pitfall(code: Code, text: String, fix: impl Into<Fix>) -> Diagnostic {
     Diagnostic::warning(code, text).with_fix(fix)
@@ -66,7 +66,7 @@ pub fn diagnose(
 
 /// Whether the settings of an enrolled host were overwritten, for example by configuration
 /// management.
-pub fn has_lost_tls_settings(config: &Config, own: &Member) -> bool {
+pub(crate) fn has_lost_tls_settings(config: &Config, own: &Member) -> bool {
     let has_tls = config.peer_tls.auto_tls || config.peer_tls.cert_file.is_some();
     !has_tls
         && urls(&own.peer_urls).iter().all(Url::is_tls)

@@ -93,7 +93,10 @@ impl Auth {
     }
 
     /// Removes a user.
-    pub fn delete_user(&mut self, request: &AuthUserDeleteRequest) -> Result<Rows, AuthError> {
+    pub(crate) fn delete_user(
+        &mut self,
+        request: &AuthUserDeleteRequest,
+    ) -> Result<Rows, AuthError> {
         if self.is_enabled && request.name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
@@ -104,7 +107,7 @@ impl Auth {
     }
 
     /// Changes a user's password.
-    pub fn change_password(
+    pub(crate) fn change_password(
         &mut self,
         request: &AuthUserChangePasswordRequest,
     ) -> Result<Rows, AuthError> {
@@ -165,7 +168,10 @@ impl Auth {
     }
 
     /// Removes a role and revokes it from all users.
-    pub fn delete_role(&mut self, request: &AuthRoleDeleteRequest) -> Result<Rows, AuthError> {
+    pub(crate) fn delete_role(
+        &mut self,
+        request: &AuthRoleDeleteRequest,
+    ) -> Result<Rows, AuthError> {
         if self.is_enabled && request.role == ROOT {
             return Err(AuthError::InvalidManagement);
         }

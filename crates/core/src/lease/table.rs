@@ -15,7 +15,7 @@ use etcd_base::types::LeaseId;
 use etcd_storage::store::{Bucket, BucketWrite, Change};
 
 /// The longest TTL that can be granted, as in etcd.
-pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
+pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
 /// Why a lease command was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -30,7 +30,7 @@ pub struct Request {
 impl Request {
     /// The size of the header's timestamp: its tag and, until the year 2109, six bytes. etcd has no
     /// such field, so it does not count towards the request size limit.
-    pub const TIME_BYTES: usize = 8;
+    pub(crate) const TIME_BYTES: usize = 8;
 
     /// The size of the header's fields that etcd lacks.
     pub fn extension_bytes(&self) -> usize {

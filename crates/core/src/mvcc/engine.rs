@@ -131,13 +131,13 @@ impl Mvcc {
     /// Returns why the response to the last write is incomplete although the write was applied: a
     /// record that only the response needs is corrupt. What a write changes must not depend on one
     /// member's disk.
-    pub fn take_response_error(&mut self) -> Option<StoreError> {
+    pub(crate) fn take_response_error(&mut self) -> Option<StoreError> {
         self.unread.take()
     }
 
     /// From now on, responses to writes lack the pairs of ranges beyond this cost. Complete them
     /// with [`Mvcc::take_deferred`].
-    pub fn defer_reads_beyond(&mut self, work: u64) {
+    pub(crate) fn defer_reads_beyond(&mut self, work: u64) {
         self.eager_work_max = work;
     }
 
@@ -146,7 +146,7 @@ impl Mvcc {
     }
 
     /// The reads that the last write deferred, for [`Deferred::new`](super::Deferred::new).
-    pub fn take_deferred(&mut self) -> Vec<DeferredRead> {
+    pub(crate) fn take_deferred(&mut self) -> Vec<DeferredRead> {
         std::mem::take(&mut self.deferred)
     }
 
@@ -157,7 +157,7 @@ impl Mvcc {
     }
 
     /// The totals; history that is being pruned counts until its compaction has finished.
-    pub fn tallies(&self) -> Option<Arc<Tallies>> {
+    pub(crate) fn tallies(&self) -> Option<Arc<Tallies>> {
         self.tallies.clone()
     }
 
@@ -196,7 +196,7 @@ impl Mvcc {
     }
 
     /// Whether [`Mvcc::stored_bytes`] still includes compacted history.
-    pub fn is_pruning(&self) -> bool {
+    pub(crate) fn is_pruning(&self) -> bool {
         !self.pruning.is_empty()
     }
 

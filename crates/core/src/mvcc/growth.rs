@@ -40,13 +40,13 @@ impl Growth {
 }
 
 impl View {
-    pub fn put_growth(&self, put: &PutRequest) -> Growth {
+    pub(crate) fn put_growth(&self, put: &PutRequest) -> Growth {
         self.growth_over(put, self.live_head(&put.key))
     }
 
     /// The growth of a prefix by a branch of a transaction. A nested transaction counts with the
     /// larger of its branches and without its deletions.
-    pub fn branch_growth(
+    pub(crate) fn branch_growth(
         &self,
         prefix: &[u8],
         ops: &[RequestOp],

@@ -83,10 +83,10 @@ pub use operations::Operations;
 pub use range::{KeyRange, RangeEnd};
 pub use response::{PlannedResponse, ResponseSummary};
 pub use stream::RangeStream;
-pub use tally::Tallies;
+pub(crate) use tally::Tallies;
 pub use txn::{is_read_only, is_serializable, nested_outcomes, only_reads};
 pub use view::View;
-pub use work::EAGER_WORK_MAX;
+pub(crate) use work::EAGER_WORK_MAX;
 
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;

@@ -14,7 +14,7 @@ use etcd_base::keys::prefix_end;
 use etcd_base::pb::inspectpb::Usage;
 
 #[derive(Clone, Debug)]
-pub struct Tallies {
+pub(crate) struct Tallies {
     /// The prefixes in order, each with the index of its longest proper prefix among them.
     prefixes: Arc<[(Bytes, Option<usize>)]>,
     usage: Vec<Usage>,
@@ -37,12 +37,12 @@ impl Tallies {
     }
 
     /// The totals, in the order of the prefixes.
-    pub fn usage(&self) -> &[Usage] {
+    pub(crate) fn usage(&self) -> &[Usage] {
         &self.usage
     }
 
     /// The positions of the prefixes that a key begins with.
-    pub fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
+    pub(crate) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
         covering(&self.prefixes, key)
     }
 

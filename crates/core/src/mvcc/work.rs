@@ -22,7 +22,7 @@ const ROW_WORK: u64 = 4;
 /// key.
 const ITEM_BYTES: u64 = 192;
 /// The cost of the ranges that the apply thread reads for the response to one write.
-pub const EAGER_WORK_MAX: u64 = 1024;
+pub(crate) const EAGER_WORK_MAX: u64 = 1024;
 
 pub(super) fn bytes_work(bytes: u64) -> u64 {
     bytes / BYTES_PER_KEY
@@ -129,7 +129,7 @@ impl View {
         sorted * sorted_bytes + usage.keys.min(limit) * pair_bytes
     }
 
-    pub fn put_work(&self, request: &PutRequest) -> u64 {
+    pub(crate) fn put_work(&self, request: &PutRequest) -> u64 {
         let previous =
             (request.prev_kv || request.ignore_value).then(|| self.tree.head(&request.key));
         let previous_bytes = previous
@@ -138,7 +138,7 @@ impl View {
         1 + bytes_work((request.key.len() + request.value.len()) as u64 + previous_bytes)
     }
 
-    pub fn delete_work(&self, request: &DeleteRangeRequest) -> u64 {
+    pub(crate) fn delete_work(&self, request: &DeleteRangeRequest) -> u64 {
         self.keys_in(&request.key, &request.range_end)
     }
 

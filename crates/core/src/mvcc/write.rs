@@ -42,7 +42,7 @@ use etcd_storage::store::{Change, RevisionRow, StoreError};
 const COLD_CHECK_KEYS_MAX: usize = 16;
 
 /// A response, and the changes of the revision that the request created, if any.
-pub type Applied<R> = (R, Option<Arc<[Change]>>);
+pub(super) type Applied<R> = (R, Option<Arc<[Change]>>);
 
 impl Mvcc {
     /// Starts a write.

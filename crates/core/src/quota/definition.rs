@@ -5,7 +5,7 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 
 /// What the names of these roles begin with.
-pub const ROLE_PREFIX: &str = "etcd-quota:";
+pub(crate) const ROLE_PREFIX: &str = "etcd-quota:";
 /// Percent-encoded in a prefix, like all bytes that are not ASCII.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 
@@ -65,7 +65,7 @@ impl Quota {
     }
 
     /// The quotas in force among these roles, in the order of their prefixes.
-    pub fn of_roles<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Self> {
+    pub(crate) fn of_roles<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Self> {
         let mut quotas: Vec<_> = names.filter_map(Self::of_role).collect();
         quotas.sort_unstable_by(|one, other| other.cmp(one));
         quotas.dedup_by(|older, newer| older.prefix == newer.prefix);

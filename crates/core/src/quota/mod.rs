@@ -11,7 +11,7 @@ mod tests;
 
 use std::sync::Arc;
 
-pub use definition::{Quota, ROLE_PREFIX, allotted_bytes};
+pub use definition::{Quota, allotted_bytes};
 pub use ledger::{Charges, EXCEEDED, Exceeded, Ledger, Limit, is_guarded};
 
 use crate::mvcc::Tallies;

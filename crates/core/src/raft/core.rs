@@ -467,13 +467,13 @@ impl Core {
 
     /// Number of writes not yet on disk.
     #[must_use]
-    pub fn writes_in_flight(&self) -> usize {
+    pub(crate) fn writes_in_flight(&self) -> usize {
         self.writes.in_flight()
     }
 
     /// Campaigns immediately if there is no other voter: a single-member cluster need not wait for
     /// a timeout.
-    pub fn lead_if_alone(&mut self) {
+    pub(crate) fn lead_if_alone(&mut self) {
         if !self.node.is_promotable() || !self.node.has_single_voter() {
             return;
         }

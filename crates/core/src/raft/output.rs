@@ -1,6 +1,7 @@
 //! The output of a [`Core`](super::Core), and its status.
 
-pub use ::raft::{ProgressState, StateRole as Role};
+pub(super) use ::raft::ProgressState;
+pub use ::raft::StateRole as Role;
 use etcd_witness::StoreRequest;
 use raft_proto::eraftpb::{Entry, HardState, Message, Snapshot};
 

@@ -64,7 +64,7 @@ impl Measurement {
         segment_bytes.min(self.total_bytes / 8)
     }
 
-    pub fn available_bytes(self) -> u64 {
+    pub(crate) fn available_bytes(self) -> u64 {
         self.free_bytes + self.reserve_bytes
     }
 

@@ -21,7 +21,7 @@ enum Access {
     Queue,
 }
 
-pub struct Generator {
+pub(crate) struct Generator {
     pub random: StdRng,
     pub keys: usize,
     access: Access,
@@ -38,7 +38,7 @@ fn near(random: &mut StdRng, boundaries: &[usize], max: usize) -> usize {
 }
 
 impl Generator {
-    pub fn new(seed: u64, keys_max: usize) -> Self {
+    pub(crate) fn new(seed: u64, keys_max: usize) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let keys = if random.random() {
             near(&mut random, &KEYS_BOUNDARIES, keys_max)
@@ -62,21 +62,21 @@ impl Generator {
     }
 
     /// Keys sort like their numbers, and some are prefixes of others.
-    pub fn key(&self, number: usize) -> Bytes {
+    pub(crate) fn key(&self, number: usize) -> Bytes {
         let suffix = ["", "\0", "/a", "/a/\u{ff}"][number % 4];
         format!("{}{:07}{suffix}", self.prefix, number / 4).into()
     }
 
-    pub fn one_in(&mut self, count: u32) -> bool {
+    pub(crate) fn one_in(&mut self, count: u32) -> bool {
         self.random.random_ratio(1, count)
     }
 
-    pub fn rows(&mut self, max: usize) -> usize {
+    pub(crate) fn rows(&mut self, max: usize) -> usize {
         near(&mut self.random, &ROWS_BOUNDARIES, max)
     }
 
     /// The length of another burst of the busy key, if there is one.
-    pub fn burst(&mut self) -> Option<usize> {
+    pub(crate) fn burst(&mut self) -> Option<usize> {
         self.skew = *[30, 300, 3000].choose(&mut self.random)?;
         let is_due = matches!(self.access, Access::BusyBesideQuiet) && !self.one_in(6);
         is_due.then(|| self.random.random_range(50..400))
@@ -99,7 +99,7 @@ impl Generator {
         }
     }
 
-    pub fn span(&mut self) -> Span {
+    pub(crate) fn span(&mut self) -> Span {
         let (start, length) = (self.number(), 1 + self.zipf(self.keys));
         let end = match self.random.random_range(0..8) {
             0 => "\0".into(),
@@ -124,7 +124,7 @@ impl Generator {
     }
 
     /// Puts all keys in ascending, descending or random order.
-    pub fn fill(&mut self) -> Vec<Op> {
+    pub(crate) fn fill(&mut self) -> Vec<Op> {
         self.focus = match self.access {
             Access::BusyBesideQuiet => self.random.random_range(0..self.keys / 2),
             _ => 0,
@@ -139,14 +139,14 @@ impl Generator {
     }
 
     /// Deletes most keys, so that nodes underflow.
-    pub fn thin_out(&mut self) -> Vec<Op> {
+    pub(crate) fn thin_out(&mut self) -> Vec<Op> {
         let step = self.random.random_range(5..40);
         let delete = |at| Op::Delete(Span(self.key(at + 1), self.key(at + step)));
         (0..self.keys).step_by(step).map(delete).collect()
     }
 
     /// Deletes a range or everything. A transaction may put a key again if the range is unbounded.
-    pub fn clear(&mut self) -> Vec<Op> {
+    pub(crate) fn clear(&mut self) -> Vec<Op> {
         let number = self.number();
         match self.random.random_range(0..4) {
             0 => vec![Op::Delete(self.span())],
@@ -155,7 +155,7 @@ impl Generator {
         }
     }
 
-    pub fn transaction(&mut self) -> Vec<Op> {
+    pub(crate) fn transaction(&mut self) -> Vec<Op> {
         if matches!(self.access, Access::Queue) && !self.one_in(4) {
             let head = self.focus;
             self.focus += 1;

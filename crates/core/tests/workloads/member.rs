@@ -17,7 +17,7 @@ use etcd_storage::store::{
     StreamReader, StreamWriter, Values,
 };
 
-pub struct Member {
+pub(crate) struct Member {
     pub mvcc: Mvcc,
     pub values: Arc<Values>,
     pub pending: Checkpoint,
@@ -33,7 +33,7 @@ fn concatenated(next: impl FnMut() -> Vec<u8>) -> Vec<u8> {
 }
 
 impl Member {
-    pub fn new(cache_bytes: usize, limits: &'static StoreLimits) -> Self {
+    pub(crate) fn new(cache_bytes: usize, limits: &'static StoreLimits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::create(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES);
         store.unwrap().close().unwrap();
@@ -75,7 +75,7 @@ impl Member {
         }
     }
 
-    pub fn write(&mut self, ops: &[Op]) -> Option<Arc<[Change]>> {
+    pub(crate) fn write(&mut self, ops: &[Op]) -> Option<Arc<[Change]>> {
         let mut txn = self.mvcc.write();
         for op in ops {
             match op {
@@ -103,13 +103,13 @@ impl Member {
         changes
     }
 
-    pub fn compact(&mut self, at: i64) {
+    pub(crate) fn compact(&mut self, at: i64) {
         self.mvcc.compact(at).unwrap();
         self.mark("scheduledCompactRev", at);
     }
 
     /// Returns whether all compactions are finished.
-    pub fn prune(&mut self, entries: usize) -> bool {
+    pub(crate) fn prune(&mut self, entries: usize) -> bool {
         let pruned = self.mvcc.prune(entries);
         self.pending.removed.extend(pruned.removed);
         if let Some(at) = pruned.finished {
@@ -118,14 +118,14 @@ impl Member {
         pruned.done
     }
 
-    pub fn mark(&mut self, name: &'static str, at: i64) {
+    pub(crate) fn mark(&mut self, name: &'static str, at: i64) {
         let value = Revision::new(at, 0).to_key().to_vec();
         self.pending
             .buckets
             .push(BucketWrite::put(Bucket::Meta, name, value));
     }
 
-    pub fn checkpoint(&mut self) {
+    pub(crate) fn checkpoint(&mut self) {
         self.pending.applied_index = self.store.applied_index() + 1;
         self.store
             .write(&std::mem::take(&mut self.pending))
@@ -133,7 +133,7 @@ impl Member {
         self.values.durable(self.mvcc.revision());
     }
 
-    pub fn restarted(mut self) -> Self {
+    pub(crate) fn restarted(mut self) -> Self {
         self.checkpoint();
         drop((self.mvcc, self.values));
         self.store.close().unwrap();
@@ -141,7 +141,7 @@ impl Member {
     }
 
     /// A new member from a snapshot: a bbolt file or a stream.
-    pub fn restored(mut self, is_bbolt: bool) -> Self {
+    pub(crate) fn restored(mut self, is_bbolt: bool) -> Self {
         self.checkpoint();
         let (frozen, directory) = (self.store.frozen().unwrap(), tempfile::tempdir().unwrap());
         let importer =

@@ -9,7 +9,7 @@ use prost::Message;
 use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
-pub struct Row {
+pub(crate) struct Row {
     pub revision: Revision,
     pub key: Bytes,
     pub create_revision: i64,
@@ -18,25 +18,25 @@ pub struct Row {
 }
 
 impl Row {
-    pub fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         self.version == 0
     }
 }
 
 /// A key and a range end, as in requests.
 #[derive(Clone, Debug)]
-pub struct Span(pub Bytes, pub Bytes);
+pub(crate) struct Span(pub Bytes, pub Bytes);
 
 impl Span {
-    pub fn all() -> Self {
+    pub(crate) fn all() -> Self {
         Self("\0".into(), "\0".into())
     }
 
-    pub fn key(key: Bytes) -> Self {
+    pub(crate) fn key(key: Bytes) -> Self {
         Self(key, Bytes::new())
     }
 
-    pub fn contains(&self, key: &Bytes) -> bool {
+    pub(crate) fn contains(&self, key: &Bytes) -> bool {
         match self.1[..] {
             [] => *key == self.0,
             [0] => *key >= self.0,
@@ -45,12 +45,12 @@ impl Span {
     }
 }
 
-pub enum Op {
+pub(crate) enum Op {
     Put(Bytes, Bytes),
     Delete(Span),
 }
 
-pub struct Model {
+pub(crate) struct Model {
     pub rows: Vec<Rc<Row>>,
     pub keys: BTreeMap<Bytes, Vec<Rc<Row>>>,
     pub revision: i64,
@@ -62,7 +62,7 @@ fn latest(history: &[Rc<Row>], at: i64) -> Option<&Rc<Row>> {
 }
 
 impl Model {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             rows: Vec::new(),
             keys: BTreeMap::new(),
@@ -71,11 +71,11 @@ impl Model {
         }
     }
 
-    pub fn get(&self, key: &[u8], at: i64) -> Option<&Rc<Row>> {
+    pub(crate) fn get(&self, key: &[u8], at: i64) -> Option<&Rc<Row>> {
         latest(self.keys.get(key)?, at).filter(|row| !row.is_tombstone())
     }
 
-    pub fn range(&self, span: &Span, at: i64) -> Vec<Rc<Row>> {
+    pub(crate) fn range(&self, span: &Span, at: i64) -> Vec<Rc<Row>> {
         let keys = self
             .keys
             .range(span.0.clone()..)
@@ -84,11 +84,11 @@ impl Model {
         rows.filter(|row| !row.is_tombstone()).cloned().collect()
     }
 
-    pub fn rows_from(&self, from: Revision) -> &[Rc<Row>] {
+    pub(crate) fn rows_from(&self, from: Revision) -> &[Rc<Row>] {
         &self.rows[self.rows.partition_point(|row| row.revision < from)..]
     }
 
-    pub fn write(&mut self, ops: &[Op]) {
+    pub(crate) fn write(&mut self, ops: &[Op]) {
         let main = self.revision + 1;
         for op in ops {
             match op {
@@ -136,7 +136,7 @@ impl Model {
         self.revision = main;
     }
 
-    pub fn compact(&mut self, at: i64) {
+    pub(crate) fn compact(&mut self, at: i64) {
         self.compacted = at;
         self.keys.retain(|_, history| {
             let kept =
@@ -150,7 +150,7 @@ impl Model {
     }
 
     /// etcd's hash, from the revisions that its index returns for a compaction or for HashKV.
-    pub fn hash(&self, at: i64, is_compaction: bool) -> u32 {
+    pub(crate) fn hash(&self, at: i64, is_compaction: bool) -> u32 {
         let kept = self.keys.values().filter_map(|history| {
             let mut generations = history.split_inclusive(|row| row.is_tombstone());
             let has_ended = |row: &Rc<Row>| row.is_tombstone() && row.revision.main < at;

@@ -13,7 +13,7 @@ use etcd_base::types::Revision;
 use etcd_core::mvcc::{MvccError, Shape, StoreLimits, View};
 
 /// Paths that a set of workloads must reach.
-pub const RARE_PATHS: [&str; 13] = [
+pub(crate) const RARE_PATHS: [&str; 13] = [
     "leaf split",
     "inner split",
     "leaf merge",
@@ -32,7 +32,7 @@ pub const RARE_PATHS: [&str; 13] = [
 /// counted.
 const COUNTED_KEYS_MAX: usize = 200_000;
 
-pub struct Run {
+pub(crate) struct Run {
     generator: Generator,
     member: Member,
     model: Model,
@@ -42,7 +42,7 @@ pub struct Run {
 
 impl Run {
     /// Returns the rare paths that were reached.
-    pub fn execute(
+    pub(crate) fn execute(
         mut generator: Generator,
         rounds: usize,
         rows_max: usize,
@@ -309,7 +309,7 @@ impl Run {
 }
 
 /// The database has exactly the model's rows.
-pub fn verify_stored(member: &Member, model: &Model) {
+pub(crate) fn verify_stored(member: &Member, model: &Model) {
     let stored = member
         .values
         .rows(0, model.revision + 1, usize::MAX)

@@ -30,7 +30,7 @@ impl Outbox for Queue {
     }
 }
 
-pub struct Watchers {
+pub(crate) struct Watchers {
     hub: Hub,
     stream: StreamId,
     queue: Queue,
@@ -39,7 +39,7 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    pub fn new(revision: i64, limits: &'static StoreLimits) -> Self {
+    pub(crate) fn new(revision: i64, limits: &'static StoreLimits) -> Self {
         let mut hub = Hub::with_limits(revision, limits);
         Self {
             stream: hub.open(),
@@ -50,7 +50,7 @@ impl Watchers {
     }
 
     /// Replaces the watcher with this ID. The queue must hold none of its events.
-    pub fn watch(&mut self, watch_id: i64, span: Span, start_revision: i64) {
+    pub(crate) fn watch(&mut self, watch_id: i64, span: Span, start_revision: i64) {
         let Span(key, range_end) = span.clone();
         let request = WatchCreateRequest {
             key,
@@ -67,16 +67,16 @@ impl Watchers {
             .insert(watch_id, (span, Revision::new(start_revision, 0)));
     }
 
-    pub fn notify(&mut self, changes: &[Change], view: &View) {
+    pub(crate) fn notify(&mut self, changes: &[Change], view: &View) {
         self.hub.notify(changes, view, &mut self.queue).unwrap();
     }
 
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.hub.counts().unsynced > 0
     }
 
     /// Receives everything up to the current revision.
-    pub fn drain(&mut self, view: &View, model: &Model) {
+    pub(crate) fn drain(&mut self, view: &View, model: &Model) {
         self.hub.check_invariants();
         while self.is_behind() || !self.queue.0.is_empty() {
             for delivery in std::mem::take(&mut self.queue.0) {

@@ -48,7 +48,7 @@ impl Frames {
     }
 
     /// The length of the next message, once its header is there.
-    pub fn announced_bytes(&self) -> Option<usize> {
+    pub(crate) fn announced_bytes(&self) -> Option<usize> {
         let read: &[u8] = if self.joined.is_empty() {
             &self.piece
         } else {

@@ -157,7 +157,7 @@ fn frame(text: &[u8], message: &'static Message) -> Result<Bytes, Status> {
 }
 
 /// The request messages of a call.
-pub type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
+pub(super) type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
 
 pub(super) fn one(message: Option<Bytes>) -> RequestBody {
     const EMPTY: &[u8] = &[0; FRAME_HEAD_BYTES];

@@ -221,7 +221,7 @@ pub(super) mod tests {
 
     /// The response to a transaction with two large ranges, and its text if each field is
     /// translated whole.
-    pub fn large_txn() -> (&'static Method, Response<GrpcBody>, Vec<u8>) {
+    pub(crate) fn large_txn() -> (&'static Method, Response<GrpcBody>, Vec<u8>) {
         let pair = KeyValueFields {
             value: vec![7_u8; 10_000].into(),
             ..Default::default()

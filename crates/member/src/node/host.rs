@@ -14,7 +14,7 @@ use etcd_core::membership::Membership;
 use etcd_core::raft::{Actions, Config, Connectivity, FETCH_BYTES_MAX, Rejected, Write};
 use etcd_peer::Peers;
 
-pub type Job = Box<dyn FnOnce() + Send>;
+pub(super) type Job = Box<dyn FnOnce() + Send>;
 
 /// No method blocks.
 pub(crate) trait Host: Send + Sync {

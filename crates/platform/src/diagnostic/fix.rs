@@ -16,12 +16,12 @@ use super::shell::{shell_command, shell_word};
 pub struct Fix {
     explanation: Option<String>,
     condition: Option<String>,
-    steps: Vec<Step>,
+    steps: Vec<FixStep>,
     remark: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum FixStep {
     Set {
         /// A flag, a variable or a YAML key.
         name: String,
@@ -43,14 +43,14 @@ pub enum Step {
 impl Fix {
     /// A program and its arguments, which no shell expands.
     pub fn run(words: &[&str]) -> Self {
-        Step::Run(owned(words)).into()
+        FixStep::Run(owned(words)).into()
     }
 
     /// A sentence that mentions commands which are not simply to be run in order, such as
     /// alternatives or those with a placeholder. Each `{}` stands for one of them.
     pub fn citing(sentence: &'static str, commands: &[&[&str]]) -> Self {
         debug_assert_eq!(sentence.matches("{}").count(), commands.len(), "{sentence}");
-        Step::Citing(sentence, commands.iter().copied().map(owned).collect()).into()
+        FixStep::Citing(sentence, commands.iter().copied().map(owned).collect()).into()
     }
 
     /// Appends the steps of `next`. Both conditions apply to the result.
@@ -100,10 +100,10 @@ impl Fix {
     /// for.
     pub fn replace(&mut self, old: &str, new: &str) {
         let in_steps = self.steps.iter_mut().flat_map(|step| match step {
-            Step::Set { value: text, .. } | Step::Sentence(text) => vec![text],
-            Step::Run(words) => words.iter_mut().collect(),
-            Step::Citing(_, commands) => commands.iter_mut().flatten().collect(),
-            Step::Service { .. } => Vec::new(),
+            FixStep::Set { value: text, .. } | FixStep::Sentence(text) => vec![text],
+            FixStep::Run(words) => words.iter_mut().collect(),
+            FixStep::Citing(_, commands) => commands.iter_mut().flatten().collect(),
+            FixStep::Service { .. } => Vec::new(),
         });
         let others = [&mut self.explanation, &mut self.condition, &mut self.remark];
         for text in in_steps.chain(others.into_iter().flatten()) {
@@ -116,19 +116,19 @@ impl Fix {
     }
 
     pub fn steps_json(&self) -> Vec<Value> {
-        let of_step = |step: &Step| match step {
-            Step::Set {
+        let of_step = |step: &FixStep| match step {
+            FixStep::Set {
                 name, value, file, ..
             } => {
                 let file = file.as_ref().map(|path| path.to_string_lossy());
                 json!({"setting": name, "value": value, "file": file})
             }
-            Step::Run(words) => json!({"command": words}),
-            Step::Service {
+            FixStep::Run(words) => json!({"command": words}),
+            FixStep::Service {
                 verb,
                 unit: Some(unit),
             } => json!({"command": ["systemctl", verb, "--no-block", unit]}),
-            Step::Service { .. } | Step::Sentence(_) | Step::Citing(..) => {
+            FixStep::Service { .. } | FixStep::Sentence(_) | FixStep::Citing(..) => {
                 json!({"sentence": step.to_string()})
             }
         };
@@ -145,8 +145,8 @@ fn joined(first: Option<String>, second: Option<String>, separator: &str) -> Opt
     both.reduce(|first, second| first + separator + &second)
 }
 
-impl From<Step> for Fix {
-    fn from(step: Step) -> Self {
+impl From<FixStep> for Fix {
+    fn from(step: FixStep) -> Self {
         Self {
             steps: vec![step],
             ..Self::default()
@@ -156,7 +156,7 @@ impl From<Step> for Fix {
 
 impl From<String> for Fix {
     fn from(sentence: String) -> Self {
-        Step::Sentence(sentence).into()
+        FixStep::Sentence(sentence).into()
     }
 }
 
@@ -183,7 +183,7 @@ impl fmt::Display for Fix {
         // Commands that follow each other are copied as one.
         let groups = self
             .steps
-            .chunk_by(|one, next| matches!((one, next), (Step::Run(_), Step::Run(_))));
+            .chunk_by(|one, next| matches!((one, next), (FixStep::Run(_), FixStep::Run(_))));
         let groups = Vec::from_iter(groups);
         for (at, group) in groups.iter().enumerate() {
             let separator = match at {
@@ -191,9 +191,9 @@ impl fmt::Display for Fix {
                 _ if at + 1 == groups.len() => ", and ",
                 _ => ", ",
             };
-            let text = Vec::from_iter(group.iter().map(Step::to_string)).join(" && ");
+            let text = Vec::from_iter(group.iter().map(FixStep::to_string)).join(" && ");
             match group[0] {
-                Step::Run(_) => write!(f, "{separator}run `{text}`")?,
+                FixStep::Run(_) => write!(f, "{separator}run `{text}`")?,
                 _ => write!(f, "{separator}{text}")?,
             }
         }
@@ -204,7 +204,7 @@ impl fmt::Display for Fix {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for FixStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Set {

@@ -12,7 +12,7 @@ use std::fmt;
 
 use crate::logging::Line;
 pub use code::{Code, Urgency};
-pub use fix::{Fix, Step};
+pub use fix::{Fix, FixStep};
 pub use shell::{shell_command, shell_word};
 
 /// A mistake, a failure or a risk.

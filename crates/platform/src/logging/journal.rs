@@ -45,7 +45,7 @@ pub fn set_journal_format(format: Format) {
 }
 
 /// Whether standard error is connected to the journal, which then gets fields instead.
-pub fn reads_stderr() -> bool {
+pub fn journal_reads_stderr() -> bool {
     let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
     is_stream(&stream, io::stderr())
 }

@@ -12,11 +12,11 @@ pub const DISK_REPAIRED: &str = "3f9a6d28c1b04e75a6f8d03b94c7e152";
 /// The disk is full, or nearly so.
 pub const DISK_FULL: &str = "e84c2b97f0a3461d9b5e7a61c3d80f24";
 /// Certificates were reloaded.
-pub const CERTIFICATES_RELOADED: &str = "1bb82da1d2114b7d9aa3204f10e1bad2";
+pub(crate) const CERTIFICATES_RELOADED: &str = "1bb82da1d2114b7d9aa3204f10e1bad2";
 /// New certificates are unusable; the old ones remain in use.
-pub const CERTIFICATES_KEPT: &str = "10c1abceb23444529beac8f02c0c46c1";
+pub(crate) const CERTIFICATES_KEPT: &str = "10c1abceb23444529beac8f02c0c46c1";
 /// A certificate expires soon, or has expired.
-pub const CERTIFICATE_EXPIRES: &str = "67497b3718244343b878260cc8cad751";
+pub(crate) const CERTIFICATE_EXPIRES: &str = "67497b3718244343b878260cc8cad751";
 /// The configuration is invalid; etcd does not start.
 pub const CONFIGURATION_WRONG: &str = "5ec87da170d14361a048cfa64bc924cd";
 /// etcd exits for a reason that may pass, so systemd restarts it.

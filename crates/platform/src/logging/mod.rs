@@ -61,7 +61,7 @@ pub use audit::{AuditError, AuditOutput, AuditSink};
 pub use error::LogError;
 pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
-pub use journal::{NoJournal, reads_stderr as journal_reads_stderr, set_journal_format};
+pub use journal::{NoJournal, journal_reads_stderr, set_journal_format};
 pub use level::{Level, UnknownLevel};
 pub use line::{FieldValue, Line};
 pub use options::{Format, Options, OptionsError, Output, OutputsError, Rotation, RotationError};
@@ -81,7 +81,7 @@ static WRITER: OnceLock<Arc<Writer>> = OnceLock::new();
 /// From then on panics are logged too.
 pub fn init(options: &Options) -> Result<(), LogError> {
     let mut sinks = open_sinks(options)?;
-    if journal::reads_stderr() && !sinks.iter().any(|sink| matches!(sink, Sink::Journal(_))) {
+    if journal_reads_stderr() && !sinks.iter().any(|sink| matches!(sink, Sink::Journal(_))) {
         set_journal_format(options.format);
         sinks.extend(Journal::connect().map(Sink::ExitReasons));
     }
@@ -132,7 +132,7 @@ pub fn emit(line: Line) {
 /// Logs a line only if standard error is connected to the journal. This is for an error that is
 /// printed as plain text, to which the journal gives the priority `info`.
 pub fn emit_to_journal(line: Line) {
-    if journal::reads_stderr() {
+    if journal_reads_stderr() {
         emit(line);
     }
 }
@@ -164,7 +164,7 @@ fn open_sinks(options: &Options) -> Result<Vec<Sink>, LogError> {
             Output::Stderr => text(Box::new(io::stderr())),
             Output::Stdout => text(Box::new(io::stdout())),
             Output::Journal => Sink::Journal(Journal::connect()?),
-            Output::Default if journal::reads_stderr() => match Journal::connect() {
+            Output::Default if journal_reads_stderr() => match Journal::connect() {
                 Ok(journal) => Sink::Journal(journal),
                 Err(_) => text(Box::new(io::stderr())),
             },

@@ -97,7 +97,7 @@ impl StatusText {
     }
 
     /// How many words a warning may have.
-    pub fn words_left(&self) -> usize {
+    pub(crate) fn words_left(&self) -> usize {
         let bare = Self {
             warning: Some(String::new()),
             ..self.essentials()

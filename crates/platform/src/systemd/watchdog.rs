@@ -27,7 +27,7 @@ pub struct Progress {
 
 /// The result of checking the counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(super) enum Verdict {
     /// Notify the manager.
     Alive,
     /// Notify it, and warn: this component waits for the disk.
@@ -38,7 +38,7 @@ pub enum Verdict {
 
 /// Compares counters between checks.
 #[derive(Debug)]
-pub struct Watchdog {
+pub(crate) struct Watchdog {
     limit: Duration,
     parts: [Part; 3],
     long_work: Part,
@@ -67,7 +67,7 @@ impl Part {
 
 impl Watchdog {
     /// Creates a watchdog for a manager with this timeout (`WatchdogSec=`).
-    pub fn new(limit: Duration) -> Self {
+    pub(super) fn new(limit: Duration) -> Self {
         Self {
             limit,
             parts: Default::default(),
@@ -76,7 +76,7 @@ impl Watchdog {
     }
 
     /// The interval between checks: three per timeout.
-    pub fn interval(&self) -> Duration {
+    pub(super) fn interval(&self) -> Duration {
         self.limit / 3
     }
 
@@ -84,7 +84,7 @@ impl Watchdog {
     ///
     /// A component may stand still for a third of the limit; together with the silence that
     /// follows, the service is restarted after about the configured time.
-    pub fn look(&mut self, progress: Progress, since_last: Duration) -> Verdict {
+    pub(super) fn look(&mut self, progress: Progress, since_last: Duration) -> Verdict {
         let works = self.long_work.look(progress.long_work, since_last) < self.interval()
             && progress.long_work > 0;
         let counters = [

@@ -69,7 +69,7 @@ impl Client {
     }
 
     /// Reads the files; `environment` says where the system's CAs are.
-    pub fn load_in(
+    pub(crate) fn load_in(
         options: ClientOptions,
         environment: Environment,
     ) -> Result<Arc<Self>, TlsError> {

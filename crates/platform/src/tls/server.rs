@@ -51,7 +51,7 @@ pub struct ServerOptions {
 
 impl ServerOptions {
     /// Whether clients must present a certificate.
-    pub fn requires_certificates(&self) -> bool {
+    pub(crate) fn requires_certificates(&self) -> bool {
         self.client_cert_auth || self.trusted_ca_file.is_some()
     }
 }

@@ -89,7 +89,7 @@ pub(super) fn listen(flags: &Flags) -> Result<Listen, ProxyError> {
         "" => None,
         url => Some(Url::parse(url).map_err(|error| ProxyError::MetricsUrl {
             url: url.to_owned(),
-            source: error.into(),
+            source: error,
         })?),
     };
     let interval = flags.duration("grpc-keepalive-interval");

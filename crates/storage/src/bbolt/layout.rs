@@ -185,7 +185,7 @@ impl Builder {
     }
 
     /// Ends a bucket.
-    pub fn end_bucket(&mut self, name: &str) -> Result<(), RowTooLarge> {
+    pub(crate) fn end_bucket(&mut self, name: &str) -> Result<(), RowTooLarge> {
         let tree = std::mem::replace(&mut self.bucket, TreeWriter::new(0));
         tree.finish_into(&mut self.root, name, &mut self.pages)
     }

@@ -39,6 +39,7 @@ pub use error::{BboltError, WriteError};
 pub use file::File;
 pub use layout::{Builder, Layout, RowSource, RowTooLarge, RowVisitor, SizeVisitor};
 pub use offline::Offline;
-pub use page::{KEY_BYTES_MAX, has_magic};
+pub use page::KEY_BYTES_MAX;
+pub(crate) use page::has_magic;
 pub use rows::Rows;
 pub use sha256::{SHA256_BYTES, Sha256Mismatch, has_sha256, verify_sha256};

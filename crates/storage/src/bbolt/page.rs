@@ -163,7 +163,7 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 }
 
 /// Whether the beginning of a file is that of a bbolt file.
-pub fn has_magic(start: &[u8]) -> bool {
+pub(crate) fn has_magic(start: &[u8]) -> bool {
     let meta = start.get(HEADER_BYTES..).unwrap_or_default();
     meta.starts_with(&META_MAGIC.to_le_bytes())
 }

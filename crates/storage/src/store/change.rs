@@ -47,7 +47,7 @@ impl<Key> StoredRow<Key> {
 
 impl RowRef<'_> {
     /// Copies the row.
-    pub fn to_row(self) -> RevisionRow {
+    pub(crate) fn to_row(self) -> RevisionRow {
         self.map_key(|key| Bytes::copy_from_slice(key))
     }
 }

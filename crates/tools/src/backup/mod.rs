@@ -35,6 +35,5 @@ pub(crate) use prepare::prepare;
 pub(crate) use run::{BackupTask, RunOptions, run};
 pub use settings::{LOCATION_VARIABLE, METRICS_VARIABLE, WAL_VARIABLE};
 pub(crate) use settings::{SETTINGS, SettingsError, configured_variables};
-pub(crate) use units::start_archiver_after_boot;
-pub use units::{SystemctlError, restart_archiver, schedule_verification};
+pub(crate) use units::{restart_archiver, schedule_verification, start_archiver_after_boot};
 pub(crate) use verification::clean_up_verification;

@@ -18,7 +18,7 @@ const ARCHIVER_PROCESS: &CStr = c"etcdctl";
 const BOOT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
-pub enum SystemctlError {
+pub(crate) enum SystemctlError {
     #[error("cannot run systemctl: {0}")]
     NotRun(#[from] io::Error),
     #[error("systemctl {} ended with {status}", arguments.join(" "))]
@@ -55,7 +55,7 @@ pub(crate) async fn start_archiver_after_boot() -> Result<(), SystemctlError> {
 
 /// Starts the timer of the verification if backups are on. The timer of the backups pulls it in,
 /// but not while that is already active.
-pub fn schedule_verification() -> Result<(), SystemctlError> {
+pub(crate) fn schedule_verification() -> Result<(), SystemctlError> {
     match systemctl(&["is-active", "--quiet", "etcd-backup.timer"]) {
         Ok(_) => systemctl(&["start", "--no-block", "etcd-archive-verify.timer"]).map(drop),
         Err(SystemctlError::Failed { .. }) => Ok(()),
@@ -65,7 +65,7 @@ pub fn schedule_verification() -> Result<(), SystemctlError> {
 
 /// Schedules the verification, and makes a running archiver use the installed program. A snapshot
 /// of the snapshots-only mode is left to finish.
-pub fn restart_archiver() -> Result<(), SystemctlError> {
+pub(crate) fn restart_archiver() -> Result<(), SystemctlError> {
     if !Path::new("/run/systemd/system").is_dir() {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! `alarm list` and `alarm disarm`.
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::{AlarmRequest, AlarmResponse};
 use etcd_cli::exit::Failure;

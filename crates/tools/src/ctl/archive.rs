@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::GlobalFlags;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, given_list, variable};
 use crate::backup::{self, ArchiverOptions, ArchiverSignals, METRICS_VARIABLE, WAL_VARIABLE};
+use crate::global::GlobalFlags;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{get, role};
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb as pb;

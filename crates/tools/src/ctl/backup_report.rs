@@ -3,8 +3,8 @@
 
 use tonic::Code;
 
-use crate::GlobalFlags;
 use crate::backup::public_location;
+use crate::global::GlobalFlags;
 use crate::print;
 use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_cli::exit::Failure;

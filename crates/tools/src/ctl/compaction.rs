@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::global::Spec;
 use crate::print;
 use etcd_base::go::parse_int;

@@ -1,7 +1,7 @@
 //! `defrag`, member by member.
 
 use super::endpoint::{CLUSTER, endpoints};
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{eprint, say};
 use crate::progress;
 use etcd_base::go::GoDuration;

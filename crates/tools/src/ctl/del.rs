@@ -1,7 +1,7 @@
 //! `del`.
 
 use super::get::{self, CHOOSE_ONE, TOO_MANY_ARGUMENTS, range};
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::eprint;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::DeleteRangeRequest;

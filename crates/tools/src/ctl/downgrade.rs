@@ -1,6 +1,6 @@
 //! `downgrade validate`, `enable` and `cancel`.
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use etcd_base::pb::etcdserverpb::DowngradeRequest;
 use etcd_base::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use etcd_cli::exit::Failure;

@@ -1,6 +1,6 @@
 //! `elect`: campaigns in an election, or observes it.
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::Display;
 use crate::signals;
 use etcd_base::locks::Observer;

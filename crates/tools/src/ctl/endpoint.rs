@@ -1,7 +1,7 @@
 //! `endpoint health`, `status` and `hashkv`: one client per endpoint.
 
 use super::alarm::alarms;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::global::Spec;
 use crate::print::{EndpointHealth, EndpointResponse, eprint};
 use etcd_base::go::GoDuration;

@@ -1,6 +1,6 @@
 //! `lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{Format, Remaining, header_fields, say};
 use etcd_base::go::parse_int;
 use etcd_base::pb::etcdserverpb as pb;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::child;
 use super::process_tree::ProcessTree;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::signals;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Arg, Command, Flag, Invocation};

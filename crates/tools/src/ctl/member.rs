@@ -4,7 +4,7 @@ use super::get::is_serializable;
 use super::member_address::{self, AddressState};
 use super::member_change::{check_urls, peer_urls, print_start_variables};
 use super::member_name::resolve;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{MemberChange, eprint};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;

@@ -10,7 +10,7 @@ use super::doctor::collect::collect;
 use super::member_address::{self, AddressState};
 use super::member_change::{check_urls, once_settled, peer_urls, print_start_variables};
 use super::member_v2_keys;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::global::Spec;
 use crate::print::{Display, Format, MemberChange, eprint, say};
 use crate::progress;

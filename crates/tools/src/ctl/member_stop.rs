@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::doctor::collect::collect;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Display, Out, Printable, Printed, eprint};
 use etcd_cli::exit::{Failure, reported};

@@ -2,7 +2,7 @@
 //! arrives.
 
 use super::get;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::global::{self, Spec};
 use crate::{print, progress};
 use etcd_base::pb::etcdserverpb as pb;

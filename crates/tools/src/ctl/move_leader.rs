@@ -1,7 +1,7 @@
 //! `move-leader`.
 
 use super::member_name::resolve;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::Format;
 use etcd_base::pb::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 use etcd_cli::exit::Failure;

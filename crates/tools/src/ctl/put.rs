@@ -1,6 +1,6 @@
 //! `put`.
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::eprint;
 use etcd_base::go::parse_int;
 use etcd_base::pb::etcdserverpb::PutRequest;

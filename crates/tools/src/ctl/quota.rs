@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tonic::Code;
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::global::Spec;
 use crate::print::{Format, eprint, say};
 use etcd_base::go::{HumanBytes, escape};

@@ -27,7 +27,7 @@ mod tests;
 
 use std::io::{IsTerminal, Write};
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{Format, emit, eprint};
 use crate::{progress, prompt, signals};
 use cluster::Connected;

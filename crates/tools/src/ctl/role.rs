@@ -2,7 +2,7 @@
 //! timeout.
 
 use super::get;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{self, RoleGet};
 use etcd_base::pb::authpb::Permission;
 use etcd_base::pb::authpb::permission::Type;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::endpoint::{CLUSTER, endpoints};
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{eprint, say};
 use crate::progress;
 use etcd_base::go::{GoDuration, HumanBytes};

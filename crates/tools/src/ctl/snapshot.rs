@@ -1,8 +1,8 @@
 //! `snapshot save`: saves the database of one member to a file.
 
 use super::{archive, backup_report, offline};
-use crate::GlobalFlags;
 use crate::backup::download;
+use crate::global::GlobalFlags;
 use crate::print;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Command, Invocation};

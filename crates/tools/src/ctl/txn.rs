@@ -3,7 +3,7 @@
 //! may have been cut off, and is rejected.
 
 use super::{del, get, put, words};
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::input::Lines;
 use crate::print;
 use crate::print::eprint;

@@ -1,6 +1,6 @@
 //! `usage`: database space usage by key prefix.
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use etcd_base::pb::inspectpb::UsageRequest;
 use etcd_base::pb::inspectpb::usage_request::Order;
 use etcd_cli::exit::Failure;

@@ -2,7 +2,7 @@
 //! timeout.
 
 use super::role::one_name;
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{RoleGet, UserGet, say};
 use crate::prompt;
 use etcd_base::pb::authpb::UserAddOptions;

@@ -19,7 +19,7 @@ impl Printable for pb::AuthStatusResponse {
 }
 
 /// The roles of a user. The response does not contain the name.
-pub struct UserGet {
+pub(crate) struct UserGet {
     pub name: String,
     pub response: pb::AuthUserGetResponse,
 }
@@ -75,7 +75,7 @@ impl Printable for pb::AuthRoleListResponse {
 }
 
 /// The permissions of a role. The response does not contain the name.
-pub struct RoleGet {
+pub(crate) struct RoleGet {
     pub name: String,
     pub response: pb::AuthRoleGetResponse,
 }
@@ -125,7 +125,7 @@ impl Printable for RoleGet {
 }
 
 /// A key, or a range of keys. They need not be valid UTF-8.
-pub fn range(key: &[u8], range_end: &[u8]) -> Vec<u8> {
+pub(crate) fn range(key: &[u8], range_end: &[u8]) -> Vec<u8> {
     match range_end {
         b"" => key.to_vec(),
         ALL_KEYS => [b"[", key, b", <open ended>"].concat(),

@@ -9,7 +9,7 @@ use prost::Message;
 use serde::Serialize;
 
 #[derive(Serialize)]
-pub struct EndpointHealth {
+pub(crate) struct EndpointHealth {
     /// The endpoint as given by the user.
     pub endpoint: String,
     #[serde(rename = "health")]
@@ -75,7 +75,7 @@ impl Printable for Vec<EndpointHealth> {
 }
 
 /// The response of one endpoint.
-pub struct EndpointResponse<R> {
+pub(crate) struct EndpointResponse<R> {
     /// The endpoint as given by the user.
     pub endpoint: String,
     pub response: R,

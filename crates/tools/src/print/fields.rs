@@ -49,6 +49,6 @@ pub(super) fn quoted(out: Out<'_>, name: &str, text: impl AsRef<[u8]>) -> Printe
     plain(out, name, quote(text))
 }
 
-pub fn plain(out: Out<'_>, name: &str, value: impl std::fmt::Display) -> Printed {
+pub(crate) fn plain(out: Out<'_>, name: &str, value: impl std::fmt::Display) -> Printed {
     Ok(writeln!(out, "\"{name}\" : {value}")?)
 }

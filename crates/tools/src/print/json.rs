@@ -14,7 +14,7 @@ use serde_json::Value;
 const IDS: [&str; 3] = ["cluster_id", "member_id", "ID"];
 
 /// Writes a value, with the characters escaped that could end a script element in HTML.
-pub fn push_value(out: &mut String, value: &(impl Serialize + ?Sized)) -> Printed {
+pub(crate) fn push_value(out: &mut String, value: &(impl Serialize + ?Sized)) -> Printed {
     let text = serde_json::to_string(value).map_err(std::io::Error::from)?;
     for c in text.chars() {
         match c {
@@ -109,7 +109,7 @@ pub(super) fn push_message(
 }
 
 /// The fields of a header that are not zero.
-pub fn header_fields(header: Option<ResponseHeader>) -> Vec<(&'static str, Value)> {
+pub(crate) fn header_fields(header: Option<ResponseHeader>) -> Vec<(&'static str, Value)> {
     let header = header.unwrap_or_default();
     let mut fields = vec![
         ("cluster_id", header.cluster_id.into()),

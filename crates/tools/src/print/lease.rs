@@ -80,7 +80,7 @@ impl Printable for LeaseKeepAliveResponse {
 }
 
 /// The response to `lease timetolive`.
-pub struct Remaining {
+pub(crate) struct Remaining {
     pub response: LeaseTimeToLiveResponse,
     /// Whether keys were requested.
     pub keys: bool,

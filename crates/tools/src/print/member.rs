@@ -78,7 +78,7 @@ impl Printable for MemberAddResponse {
 }
 
 /// The ID of a member, what was done to it, and the remaining members.
-pub struct MemberChange(pub u64, pub &'static str, pub MemberListResponse);
+pub(crate) struct MemberChange(pub u64, pub &'static str, pub MemberListResponse);
 
 impl Printable for MemberChange {
     fn simple(&self, out: Out<'_>, _: &Display) -> Printed {

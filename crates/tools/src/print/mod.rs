@@ -7,8 +7,8 @@
 mod alarm;
 mod auth;
 mod endpoint;
-pub mod fields;
-pub mod json;
+pub(crate) mod fields;
+pub(crate) mod json;
 mod kv;
 mod lease;
 mod member;
@@ -19,24 +19,24 @@ mod txn;
 mod usage;
 mod watch;
 
-pub use auth::{RoleGet, UserGet, range};
-pub use endpoint::{EndpointHealth, EndpointResponse};
-pub use json::header_fields;
-pub use lease::Remaining;
-pub use member::MemberChange;
-pub use output::{Out, PrintError, Printed};
-pub use watch::event_type;
+pub(crate) use auth::{RoleGet, UserGet, range};
+pub(crate) use endpoint::{EndpointHealth, EndpointResponse};
+pub(crate) use json::header_fields;
+pub(crate) use lease::Remaining;
+pub(crate) use member::MemberChange;
+pub(crate) use output::{Out, PrintError, Printed};
+pub(crate) use watch::event_type;
 
 use etcd_base::pb::etcdserverpb::{MoveLeaderResponse, ResponseHeader};
 use etcd_base::pb::schema;
 use etcd_cli::exit::{Failure, code};
 
 use clap::ValueEnum;
-pub use etcd_cli::{emit, eprint, say};
+pub(crate) use etcd_cli::{emit, eprint, say};
 use std::io::{BufWriter, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     /// For people and line-based scripts.
     Simple,
     /// One line `"Name" : value` per field.
@@ -50,7 +50,7 @@ pub enum Format {
 
 /// Output options of an invocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Display {
+pub(crate) struct Display {
     pub format: Format,
     /// Print bytes as `\x61` and IDs in hexadecimal.
     pub hex: bool,
@@ -66,7 +66,7 @@ fn encode(message: &'static schema::Message, response: &impl prost::Message) -> 
 }
 
 /// A response that can be printed. Formats are unsupported unless implemented.
-pub trait Printable {
+pub(crate) trait Printable {
     /// [`Format::Simple`]
     fn simple(&self, out: Out<'_>, _: &Display) -> Printed {
         for row in self.rows() {
@@ -133,7 +133,7 @@ impl Printable for Done {
 }
 
 impl Display {
-    pub fn show(&self, response: &impl Printable) -> Result<(), Failure> {
+    pub(crate) fn show(&self, response: &impl Printable) -> Result<(), Failure> {
         let mut out = BufWriter::with_capacity(64 * 1024, std::io::stdout().lock());
         let printed = match self.format {
             Format::Simple => response.simple(&mut out, self),
@@ -164,7 +164,7 @@ impl Display {
     }
 
     /// Shows that a request has succeeded whose response only has a header.
-    pub fn done(
+    pub(crate) fn done(
         &self,
         sentence: impl Into<Vec<u8>>,
         header: Option<ResponseHeader>,
@@ -174,7 +174,7 @@ impl Display {
     }
 
     /// The failure for responses that cannot be printed in this format.
-    pub fn unsupported(&self) -> Failure {
+    pub(crate) fn unsupported(&self) -> Failure {
         let format = self.format.to_possible_value().unwrap_or_default();
         let message = format!("{} not supported as output format", format.get_name());
         Failure::new(code::BAD_FEATURE, message)

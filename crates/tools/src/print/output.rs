@@ -3,7 +3,7 @@
 use std::io::Write;
 
 /// Why a response could not be printed.
-pub enum PrintError {
+pub(crate) enum PrintError {
     /// The response does not support the format.
     Unsupported,
     /// Writing to standard output failed.
@@ -24,6 +24,6 @@ impl From<std::io::Error> for PrintError {
     }
 }
 
-pub type Printed = Result<(), PrintError>;
+pub(crate) type Printed = Result<(), PrintError>;
 
-pub type Out<'a> = &'a mut dyn Write;
+pub(crate) type Out<'a> = &'a mut dyn Write;

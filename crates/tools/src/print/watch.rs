@@ -6,7 +6,7 @@ use etcd_base::pb::etcdserverpb::WatchResponse;
 use etcd_base::pb::{EventType, schema};
 use prost::Message;
 
-pub fn event_type(kind: i32) -> String {
+pub(crate) fn event_type(kind: i32) -> String {
     match EventType::try_from(kind) {
         Ok(EventType::Put) => "PUT".to_owned(),
         Ok(EventType::Delete) => "DELETE".to_owned(),

@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::backup_location::{BackupLocation, FROM};
-use crate::GlobalFlags;
 use crate::archive_keys::ReaderKeys;
+use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Printable, Printed};
 use etcd_archive::{Catalog, KeyId, KeyPeriod, RecoveryWindow, Timeline, local};

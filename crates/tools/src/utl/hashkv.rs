@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Out, Printable, Printed, fields};
 use crate::progress;

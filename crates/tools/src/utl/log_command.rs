@@ -15,8 +15,8 @@ use serde_json::json;
 
 use super::backup_location::{BackupLocation, FROM};
 use super::wal_reader::MemberLog;
-use crate::GlobalFlags;
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
+use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Printable, Printed};
 use crate::recovery_flags;

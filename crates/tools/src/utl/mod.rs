@@ -46,9 +46,10 @@ mod wal_version;
 pub use bump::{Bump, MARGIN as BUMP_MARGIN, database_revision};
 pub use recovery::Recovery;
 pub use status::check_snapshot;
-pub use stopped_member::{applied_revision, committed_revision};
+pub use stopped_member::committed_revision;
 
-use crate::{WRITE_OUT, completion, man, version};
+use crate::global::WRITE_OUT;
+use crate::{completion, man, version};
 use etcd_cli::{Command, Flag};
 use etcd_cli::{HELP_COMMAND, Program};
 

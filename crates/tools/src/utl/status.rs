@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use serde_json::json;
 
-use crate::GlobalFlags;
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
+use crate::global::GlobalFlags;
 use crate::print::eprint;
 use crate::print::json::push_value;
 use crate::print::{Out, Printable, Printed, fields};

@@ -77,7 +77,7 @@ struct OpenedDatabase {
 
 /// The revision of a stopped member's database, which is committed, unlike the end of its log.
 /// `None`: its files cannot be read, which is a common reason for a restore.
-pub fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
+pub(crate) fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
     let metadata = wal::metadata(&RealDisk, wal_dir).ok()?;
     let (_, loaded) = Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
     Some(MemberRevision {

@@ -42,7 +42,7 @@ impl Core {
 
     /// Whether the leader of this state seemed to have failed when it was last known.
     #[must_use]
-    pub fn suspects(&self, state: SoftState) -> bool {
+    pub(crate) fn suspects(&self, state: SoftState) -> bool {
         let suspicion = self.failover.suspicion.as_ref();
         suspicion.is_some_and(|it| (it.term, it.leader) == (state.term, state.leader))
     }

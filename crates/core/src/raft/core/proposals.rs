@@ -22,7 +22,7 @@ impl Core {
     ///
     /// # Errors
     /// The reason if not.
-    pub fn can_propose(&self) -> Result<(), ProposalRejected> {
+    pub(crate) fn can_propose(&self) -> Result<(), ProposalRejected> {
         let node = &self.node;
         match node.role() {
             Role::Leader if node.transferee().is_some() => Err(ProposalRejected::Transferring),

@@ -26,7 +26,7 @@ const TRANSFER: &[u8] = b"CampaignTransfer";
 impl Core {
     /// Whether the leader appends a proposal with a term in that term or never.
     #[must_use]
-    pub fn binds_proposals(&self) -> bool {
+    pub(crate) fn binds_proposals(&self) -> bool {
         self.succession.term == self.node.term() && self.succession.features & EXTENSIONS_V1 != 0
     }
 

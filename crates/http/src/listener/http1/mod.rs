@@ -56,13 +56,13 @@ pub enum Idle {
 /// What a connection is used for after a response with status 101. Requests for another protocol
 /// have it among their extensions.
 #[derive(Clone, Default)]
-pub struct UpgradeHandler(Arc<Mutex<Option<Session>>>);
+pub(crate) struct UpgradeHandler(Arc<Mutex<Option<Session>>>);
 
 type Session = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl UpgradeHandler {
     /// Runs `session` in the task of the connection once the response is sent.
-    pub fn set(&self, session: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn set(&self, session: impl Future<Output = ()> + Send + 'static) {
         *self.0.lock() = Some(Box::pin(session));
     }
 }

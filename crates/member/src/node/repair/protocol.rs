@@ -19,7 +19,7 @@ use etcd_core::reaction::full_disk::{self, Necessity, VoterReport};
 use etcd_peer::{RESTORE_ID, name_directories, restore_id_header};
 use etcd_platform::net::{HttpClient, ResponseBody, Url};
 
-pub const REPAIR_PATH: &str = "/members/repair/";
+pub(crate) const REPAIR_PATH: &str = "/members/repair/";
 /// `record/MAIN/SUB` returns a record, preceded by its CRC32C.
 pub(crate) const RECORD: &str = "record/";
 /// Returns a snapshot in the native format.

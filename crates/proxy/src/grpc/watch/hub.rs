@@ -37,9 +37,9 @@ const LEADER_SEARCH: Duration = Duration::from_millis(250);
 const LEADERLESS_DURATION: Duration = Duration::from_secs(5);
 
 /// One for streams that continue without a leader, and one for those that end.
-pub struct Hubs([Arc<Hub>; 2]);
+pub(crate) struct Hubs([Arc<Hub>; 2]);
 
-pub struct Hub {
+pub(crate) struct Hub {
     pub(super) sharing: Mutex<Sharing>,
     /// Notified of each new watcher.
     pub(super) is_needed: Notify,
@@ -50,7 +50,7 @@ pub struct Hub {
 
 impl Hubs {
     /// Keys lose their first `prefix_bytes`.
-    pub fn start(upstream: &Arc<Upstream>, prefix_bytes: usize) -> Self {
+    pub(crate) fn start(upstream: &Arc<Upstream>, prefix_bytes: usize) -> Self {
         Self([false, true].map(|requires_leader| {
             let hub = Arc::new(Hub {
                 sharing: Mutex::new(Sharing::new(prefix_bytes, upstream.receive_bytes_max)),
@@ -67,7 +67,7 @@ impl Hubs {
 
     /// The hub for a stream; `None` if it has to be forwarded. A token may expire before a shared
     /// watch is created again.
-    pub fn of(&self, headers: &HeaderMap) -> Option<Arc<Hub>> {
+    pub(crate) fn of(&self, headers: &HeaderMap) -> Option<Arc<Hub>> {
         let requires_leader = headers.get("hasleader").is_some_and(|it| it == "true");
         let hub = &self.0[usize::from(requires_leader)];
         (token(headers).is_none() && !hub.is_disabled.load(Ordering::Relaxed)).then(|| hub.clone())

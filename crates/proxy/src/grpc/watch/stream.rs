@@ -19,7 +19,7 @@ use etcd_base::pb::etcdserverpb::WatchRequest;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_http::grpc::{MessageSource, Messages, Outgoing};
 
-pub struct Watching<B> {
+pub(crate) struct Watching<B> {
     hub: Arc<Hub>,
     id: u64,
     namespace: Namespace,
@@ -33,7 +33,7 @@ pub struct Watching<B> {
 }
 
 impl<B> Watching<B> {
-    pub fn new(hub: Arc<Hub>, namespace: Namespace, requests: Messages<B>) -> Self {
+    pub(crate) fn new(hub: Arc<Hub>, namespace: Namespace, requests: Messages<B>) -> Self {
         let (outbox, inbox) = queue(WAITING_BYTES_MAX);
         let id = hub.sharing.lock().open(outbox);
         Self {

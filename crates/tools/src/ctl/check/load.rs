@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use tokio::sync::mpsc;
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::global::Spec;
 use crate::print::say;
 use etcd_base::go::quote;

@@ -4,7 +4,7 @@ pub(super) mod collect;
 mod local;
 mod silent;
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Display, Out, Printable, Printed};
 use etcd_cli::counted;

@@ -3,7 +3,7 @@
 mod decode;
 mod tree;
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{Format, emit};
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::RangeRequest;

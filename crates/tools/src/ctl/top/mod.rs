@@ -9,7 +9,7 @@ mod prefixes;
 mod reading;
 mod table;
 
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::print::{Display, Format, Out, Printable, Printed, emit};
 use crate::signals;
 use etcd_base::pb::etcdserverpb as pb;

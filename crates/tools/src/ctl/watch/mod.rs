@@ -6,7 +6,7 @@ mod args;
 use self::args::Misuse;
 use super::get::range;
 use super::{child, words};
-use crate::GlobalFlags;
+use crate::global::GlobalFlags;
 use crate::global::needs_fragments;
 use crate::input::Lines;
 use crate::print::{Display, eprint, event_type, say};

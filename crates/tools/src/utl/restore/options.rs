@@ -21,7 +21,7 @@ pub enum RestorePoint {
 }
 
 impl RestorePoint {
-    pub fn is_archive(&self) -> bool {
+    pub(crate) fn is_archive(&self) -> bool {
         matches!(self, Self::Archive { .. })
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use etcd_core::machine::Published;
 use etcd_core::mvcc::CompactionHashes;
 
-pub struct ApplyStatus {
+pub(crate) struct ApplyStatus {
     pub(super) state: ArcSwap<Published>,
     pub(super) applied_index: AtomicU64,
     pub(super) term: AtomicU64,
