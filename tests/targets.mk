@@ -333,8 +333,8 @@ lab-soak:
 	@packaging/deps minio
 	PACKAGES=$(PACKAGES) $(if $(filter file,$(origin SECONDS)),,LAB_SOAK_SECONDS=$(SECONDS)) tests/lab/run soak
 
-## lab-matrix install, upgrade, roll back and interrupt those packages with each kind of configuration; needs root, and 0.3.0 in
-##            FORMER_PACKAGES=directory; SCENARIO=cell
+## lab-matrix install, upgrade, roll back and interrupt those packages with each kind of configuration; needs root, and the previous
+##            release in FORMER_PACKAGES=directory; SCENARIO=cell
 lab-matrix:
 	@packaging/deps lab
 	@packaging/deps packages

@@ -1,6 +1,6 @@
 //! Every kind of text that people provide, saved as their editors do it: the result is that of the
 //! clean file, or a message names the cause. Snapshots, which are no text, are in
-//! `crates/utl/src/tests.rs`, and more forms of keys in `crates/platform/src/tls/tests`.
+//! `crates/tools/src/utl/tests.rs`, and more forms of keys in `crates/platform/src/tls/tests`.
 
 use std::fs;
 use std::path::Path;

@@ -57,10 +57,6 @@ impl Backup {
         self.version > 0 && !self.is_forgotten && self.report_age_milliseconds <= silence_max
     }
 
-    pub fn follows_retention(&self) -> bool {
-        self.details.as_ref().is_some_and(|it| it.follows_retention)
-    }
-
     /// The keys of its new files, then those of another archiver on the same host that encrypts.
     /// Empty: none, or not reported.
     pub fn key_sets(&self) -> impl Iterator<Item = &str> {
