@@ -4,19 +4,16 @@
 use std::fs::{self, File, Permissions};
 use std::io::Read;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::{BufMut, Bytes};
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
 use etcd_harness::{Capture, Member, Running, isolated_command, until, wait_for};
 use jiff::Timestamp;
 use prost::Message;
-
-use crate::skip::skip;
 
 /// Fails at once, where an unreachable member would take ten seconds.
 const DOWN: [(&str, &str); 1] = [("ETCDCTL_CACERT", "/missing.crt")];
@@ -496,36 +493,15 @@ fn verifications_take_turns() {
 #[test]
 fn the_journal_gets_a_failure_once_with_its_priority() {
     let host = BackupHost::new("unused:1");
-    let mut mount = host.command("unshare -rm mount --bind run /run", &[]);
-    if !mount.capture().is_success {
-        return skip(
-            "the journal entries of backups",
-            "run as root, or allow unprivileged user namespaces",
-        );
-    }
-    fs::create_dir_all(host.path("run/systemd/journal")).unwrap();
-    let journal = UnixDatagram::bind(host.path("run/systemd/journal/socket")).unwrap();
-    journal
-        .set_read_timeout(Some(Duration::from_millis(1)))
-        .unwrap();
     host.write("stream", "");
     let stream = host.path("stream").metadata().unwrap();
     let stream = format!("{}:{}", stream.dev(), stream.ino());
     let variables = [DOWN[0], ("JOURNAL_STREAM", &stream)];
-    let line = "unshare -rm sh -c 'mount --bind run /run && exec etcd-backup'";
-    host.expect(1, &format!("{line} 2>stream"), &variables);
-    assert_eq!(host.read("stream"), "");
+    host.expect(1, "etcd-backup 2>stream", &variables);
+    let logged = host.read("stream");
+    let failure = "<3>etcd-backup: cannot save a snapshot";
+    assert_eq!(logged.matches(failure).count(), 1, "{logged}");
     // A redirection takes the messages away from the journal.
-    assert!(host.expect(1, line, &variables).contains("/missing.crt"));
-
-    let mut entries = Vec::new();
-    let mut buffer = [0; 8192];
-    while let Ok(bytes) = journal.recv(&mut buffer) {
-        entries.push(String::from_utf8_lossy(&buffer[..bytes]).into_owned());
-    }
-    entries.retain(|entry| entry.contains("cannot save a snapshot"));
-    let [entry] = &entries[..] else {
-        panic!("{entries:?}");
-    };
-    assert!(entry.contains("PRIORITY=3\n") && entry.contains("/missing.crt"));
+    let said = host.expect(1, "etcd-backup", &variables);
+    assert!(said.contains("/missing.crt") && !said.contains("<3>"));
 }

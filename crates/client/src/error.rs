@@ -81,6 +81,19 @@ impl Error {
     pub fn is(&self, etcd_text: &str) -> bool {
         matches!(self, Self::Etcd { text, .. } if text == etcd_text)
     }
+
+    /// Whether other credentials might be accepted.
+    pub fn lacks_credentials(&self) -> bool {
+        use text::*;
+        let rejections = [
+            AUTH_FAILED,
+            AUTH_OLD_REVISION,
+            INVALID_AUTH_TOKEN,
+            PERMISSION_DENIED,
+            USER_EMPTY,
+        ];
+        rejections.iter().any(|text| self.is(text))
+    }
 }
 
 fn is_known(text: &str) -> bool {

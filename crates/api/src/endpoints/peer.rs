@@ -405,6 +405,13 @@ async fn hash_kv(
         error(StatusCode::BAD_REQUEST, reason)
     });
     let (hash, revision) = hash?;
+    // A caller that has yet to apply this compaction would take the hash for corruption.
+    if hash.legacy_hash.is_some() {
+        return Err(error(
+            StatusCode::BAD_REQUEST,
+            "a compaction changes the hash of a revision that deletes all keys",
+        ));
+    }
     let mut text = serde_json::json!({
         "header": { "revision": revision },
         "hash": hash.hash,

@@ -181,6 +181,15 @@ impl ServedMember for Fake {
                 6,
             )),
             ..3 => Err(MvccError::Compacted.into()),
+            5 => Ok((
+                KvHash {
+                    legacy_hash: Some(8),
+                    hash: 7,
+                    compact_revision: 3,
+                    revision: 5,
+                },
+                6,
+            )),
             _ => Err(MvccError::FutureRevision.into()),
         }
     }
@@ -820,4 +829,14 @@ async fn the_apply_level_is_reported_to_any_member() {
         response.into_body().collect().await.unwrap().to_bytes(),
         "2"
     );
+}
+
+/// A member that has missed the compaction would exit, or raise a CORRUPT alarm.
+#[tokio::test]
+async fn a_hash_that_a_compaction_has_changed_is_withheld() {
+    for (question, status) in [(r#"{"revision":0}"#, 200), (r#"{"revision":5}"#, 400)] {
+        let request = Request::get("/members/hashkv").body(Full::new(Bytes::from(question)));
+        let response = ask_peer(&peer_endpoints(Fake::default()), request.unwrap()).await;
+        assert_eq!(response.status(), status, "{question}");
+    }
 }

@@ -33,9 +33,10 @@ pub struct KvHash {
     pub compact_revision: i64,
     /// The last revision covered.
     pub revision: i64,
-    /// What releases up to 0.2.0+d6e76ab compute for the same data, if that differs, which it can
-    /// only at a revision that deletes all keys. A mismatch with another member is then no evidence
-    /// of corruption.
+    /// Another hash of the same data, which only a revision that deletes all keys can have. A
+    /// member of any release computes it until it has applied the compaction at that revision, and
+    /// releases up to 0.2.0+d6e76ab have recorded it. A mismatch with another member is then no
+    /// evidence of corruption.
     pub legacy_hash: Option<u32>,
 }
 

@@ -20,7 +20,7 @@ pub enum Rejection {
     LogMissing { database: PathBuf, wal_dir: PathBuf },
     #[error("another etcd is running on {}: stop it first", .0.display())]
     InUse(PathBuf),
-    #[error("{}: permission denied: chown -R etcd:etcd {} (or the user that this etcd runs as)", .path.display(), .directory.display())]
+    #[error("{}: permission denied: give {} and its files to the user that this etcd runs as", .path.display(), .directory.display())]
     Forbidden { path: PathBuf, directory: PathBuf },
     #[error("{operation} {}: {error}", .path.display())]
     Io {

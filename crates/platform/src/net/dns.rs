@@ -5,6 +5,8 @@ use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::{DnsError, NetError};
@@ -43,8 +45,10 @@ pub enum LookupFailure {
 
 /// A DNS resolver.
 pub struct Resolver {
-    resolver: TokioResolver,
+    /// One for each name server; see [`Self::ask_all`].
+    servers: Vec<TokioResolver>,
     config: ResolverConfig,
+    ndots: usize,
     /// What `/etc/hosts` says comes first.
     hosts: HostsFile,
     /// Whether NSS is asked for hosts that DNS does not know.
@@ -87,11 +91,16 @@ impl Resolver {
     fn new(config: ResolverConfig, mut options: ResolverOpts, hosts: HostsFile) -> Self {
         options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
         options.use_hosts_file = ResolveHosts::Never;
-        let builder = TokioResolver::builder_with_config(config.clone(), Default::default());
-        let resolver = builder.with_options(options).build();
+        let servers = Vec::from_iter(config.name_servers().iter().map(|server| {
+            let alone = ResolverConfig::from_parts(None, Vec::new(), vec![server.clone()]);
+            let builder = TokioResolver::builder_with_config(alone, Default::default());
+            let resolver = builder.with_options(options.clone()).build();
+            resolver.expect("only DNS over TLS and DNSSEC can fail to be set up")
+        }));
         Self {
-            resolver: resolver.expect("only DNS over TLS and DNSSEC can fail to be set up"),
+            servers,
             config,
+            ndots: options.ndots,
             hosts,
             asks_nss: false,
         }
@@ -105,7 +114,9 @@ impl Resolver {
 
     /// The SRV records of a service, with their priorities and weights.
     pub async fn service_records(&self, name: &str) -> Result<Vec<ServiceRecord>, LookupError> {
-        let found = self.search(name, |name| self.resolver.srv_lookup(name));
+        let found = self.search(name, |name| {
+            self.ask_all(move |server| server.srv_lookup(name.clone()))
+        });
         let found = found.await?;
         let services = found.answers().iter().filter_map(|it| match &it.data {
             RData::SRV(service) => Some(ServiceRecord::from(service)),
@@ -135,7 +146,8 @@ impl Resolver {
     async fn addresses_of(&self, name: Name) -> Result<Vec<IpAddr>, NetError> {
         match self.hosts.addresses(&name.to_ascii()) {
             listed if listed.is_empty() => {
-                Ok(self.resolver.lookup_ip(name).await?.iter().collect())
+                let found = self.ask_all(move |server| server.lookup_ip(name.clone()));
+                Ok(found.await?.iter().collect())
             }
             listed => Ok(listed),
         }
@@ -161,13 +173,39 @@ impl Resolver {
         if !listed.is_empty() {
             return Ok(listed);
         }
-        let found = self.resolver.reverse_lookup(address).await;
+        let found = self.ask_all(move |server| server.reverse_lookup(address));
+        let found = found.await;
         let found = found.map_err(|error| self.failed(&address.to_string(), Some(error)))?;
         let names = found.answers().iter().filter_map(|it| match &it.data {
             RData::PTR(name) => Some(name.to_string().trim_end_matches('.').to_owned()),
             _ => None,
         });
         Ok(names.collect())
+    }
+
+    /// The first answer of any name server. Hickory's own pool gives up when one server refuses,
+    /// and waits for a silent one although another has said that the name does not exist.
+    async fn ask_all<'a, T, F>(
+        &'a self,
+        ask: impl Fn(&'a TokioResolver) -> F,
+    ) -> Result<T, NetError>
+    where
+        F: Future<Output = Result<T, NetError>>,
+    {
+        let mut answers = FuturesUnordered::new();
+        for server in &self.servers {
+            answers.push(ask(server));
+        }
+        let mut failure = NetError::NoConnections;
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(found) => return Ok(found),
+                Err(error) if is_denied_by_zone(&error) => return Err(error),
+                Err(_) if failure.is_no_records_found() => {}
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
     }
 
     /// Asks for a name by itself and in the domains of the search list. If it is found nowhere, a
@@ -204,7 +242,7 @@ impl Resolver {
         let in_domains = domains.filter_map(|domain| whole.clone().append_domain(domain).ok());
         let mut names: Vec<_> = in_domains.collect();
         whole.set_fqdn(true);
-        if dots >= self.resolver.options().ndots {
+        if dots >= self.ndots {
             names.insert(0, whole)
         } else {
             names.push(whole)
@@ -221,6 +259,11 @@ impl Resolver {
             cause: cause.as_ref().map_or(LookupFailure::NoSuchHost, failure),
         }
     }
+}
+
+/// Whether the zone itself has no such record. Otherwise another name server may know more.
+fn is_denied_by_zone(error: &NetError) -> bool {
+    matches!(error, NetError::Dns(DnsError::NoRecordsFound(none)) if none.soa.is_some())
 }
 
 fn failure(error: &NetError) -> LookupFailure {
@@ -316,7 +359,57 @@ impl Resolver {
 
 #[cfg(test)]
 mod tests {
+    use hickory_resolver::config::NameServerConfig;
+    use hickory_resolver::proto::op::{Message, OpCode, ResponseCode};
+    use hickory_resolver::proto::rr::{Record, rdata::SOA};
+
     use super::*;
+
+    /// A name server that gives every query this response. `None`: it is silent.
+    async fn responding(code: Option<ResponseCode>) -> NameServerConfig {
+        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut bytes = [0; 512];
+            loop {
+                let (length, from) = socket.recv_from(&mut bytes).await.unwrap();
+                let Some(code) = code else { continue };
+                let question = Message::from_vec(&bytes[..length]).unwrap();
+                let mut response = Message::response(question.metadata.id, OpCode::Query);
+                response.metadata.response_code = code;
+                response.add_query(question.queries[0].clone());
+                let zone = Name::from_ascii("ex.test.").unwrap();
+                let soa = SOA::new(zone.clone(), zone.clone(), 1, 60, 60, 60, 60);
+                response.add_authority(Record::from_rdata(zone, 60, RData::SOA(soa)));
+                let response = response.to_vec().unwrap();
+                socket.send_to(&response, from).await.unwrap();
+            }
+        });
+        let mut server = NameServerConfig::udp(address.ip());
+        server.connections[0].port = address.port();
+        server.trust_negative_responses = false;
+        server
+    }
+
+    fn asking(servers: Vec<NameServerConfig>) -> Resolver {
+        let config = ResolverConfig::from_parts(None, Vec::new(), servers);
+        Resolver::new(config, ResolverOpts::default(), HostsFile::new(b""))
+    }
+
+    #[tokio::test]
+    async fn one_broken_name_server_does_not_change_the_result() {
+        let (knowing, _) = Resolver::of_zone("m1.ex.test. A 10.0.0.1").await;
+        for code in [None, Some(ResponseCode::Refused)] {
+            let good = knowing.config.name_servers()[0].clone();
+            let resolver = asking(vec![responding(code).await, good]);
+            let found = addresses(&resolver, "m1.ex.test.").await;
+            assert_eq!(found.unwrap(), ["10.0.0.1"]);
+            let denying = responding(Some(ResponseCode::NXDomain)).await;
+            let resolver = asking(vec![responding(code).await, denying]);
+            let error = resolver.services("_x._tcp.ex.test.").await.unwrap_err();
+            assert_eq!(error.cause, LookupFailure::NoSuchHost);
+        }
+    }
 
     #[tokio::test]
     async fn services_come_in_order_and_hosts_have_addresses() {

@@ -24,6 +24,7 @@ pub(super) fn of_system() -> (ResolverConfig, ResolverOpts) {
 
 fn parse(file: &[u8], host: &str) -> (ResolverConfig, ResolverOpts) {
     let (text, ..) = encoding_rs::UTF_8.decode(file);
+    let text = String::from_iter(text.split_inclusive(char::is_whitespace).map(numbered_zone));
     let (conf, _ignored) = Config::parse_with_errors(text.as_bytes());
     let mut options = ResolverOpts::default();
     options.ndots = DOTS_MAX.min(conf.ndots as usize);
@@ -49,6 +50,17 @@ fn name(text: &str) -> Option<Name> {
     let mut name = Name::from_str_relaxed(text).ok()?;
     name.set_fqdn(true);
     (!name.is_root()).then_some(name)
+}
+
+/// Replaces the interface in an address with its index, because the parser rejects names such as
+/// `br-lan` and `eth0.100`.
+fn numbered_zone(word: &str) -> String {
+    let numbered = word.trim_end().split_once('%').and_then(|(address, zone)| {
+        let index = nix::net::if_::if_nametoindex(zone).ok()?;
+        let space = &word[word.trim_end().len()..];
+        Some(format!("{address}%{index}{space}"))
+    });
+    numbered.unwrap_or_else(|| word.to_owned())
 }
 
 /// `None`: the address is link-local, and this host has no address on that link.
@@ -118,6 +130,12 @@ mod tests {
         ] {
             assert_eq!(read(file).servers, ["10.0.0.1"]);
         }
+    }
+
+    #[test]
+    fn an_interface_is_given_to_the_parser_as_its_index() {
+        assert_eq!(numbered_zone("fe80::1%lo\n"), "fe80::1%1\n");
+        assert_eq!(numbered_zone("fe80::1%none0 "), "fe80::1%none0 ");
     }
 
     #[test]

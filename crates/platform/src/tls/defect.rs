@@ -6,6 +6,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use crate::diagnostic::shell_word;
+
 /// What is wrong with a file, and the line in which it is.
 ///
 /// As it is `Copy`, it can only refer to texts of this program.
@@ -69,10 +71,11 @@ impl PemDefect {
         let name = file_name(file);
         let line = self.line.map(|line| format!(", line {line}"));
         let line = line.unwrap_or_default();
-        let command = |text: &str, command: &str| format!("{text}: {command} {name}");
+        let command = |text: &str, tool: &str| format!("{text}: {tool} {}", shell_word(&name));
         let cause = match self.cause {
             Cause::Empty => "the file is empty".to_owned(),
-            Cause::NoPem => "no line starts with -----BEGIN".to_owned(),
+            // With its dashes, the log would conceal the word as the start of a key.
+            Cause::NoPem => "it has no BEGIN line".to_owned(),
             Cause::EncodedTwice => command("this is base64 of a PEM file; decode it", "base64 -d"),
             Cause::Der(content) => {
                 let tool = match content {
@@ -84,7 +87,7 @@ impl PemDefect {
             }
             Cause::UnmarkedUtf16 => "this is UTF-16; save the file as UTF-8".to_owned(),
             Cause::SharedLine => {
-                "-----BEGIN needs a line of its own; restore the file's line breaks".to_owned()
+                "BEGIN needs a line of its own; restore the file's line breaks".to_owned()
             }
             Cause::NoEnd => {
                 "the block that begins here has no -----END; copy the file again".to_owned()

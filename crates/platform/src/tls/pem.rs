@@ -257,7 +257,10 @@ impl Section<'_> {
         let is_blank = |text: &str| text.chars().all(|c| c.is_whitespace() || c == '\u{feff}');
         let (first, body) = self.rest.split_once('\n').unwrap_or((self.rest, ""));
         let (_label, behind) = first.split_once("-----").unwrap_or_default();
-        if !is_blank(self.before) || !is_blank(behind) {
+        // The first of two concatenated files may have no line end at its end.
+        let is_end = |text: &str| text.starts_with(END) && text.ends_with("-----");
+        let before = self.before.trim_end_matches('\u{feff}').trim();
+        if !(is_blank(before) || is_end(before)) || !is_blank(behind) {
             return Err(defect(self.line, Cause::SharedLine));
         }
         let (body, _) = body

@@ -16,11 +16,20 @@ use etcd_base::secrets::without_secrets;
 const NAME: &str = "etcd-backup";
 
 static USES_JOURNAL: AtomicBool = AtomicBool::new(false);
+static USES_SOCKET: AtomicBool = AtomicBool::new(false);
 
-/// Sends later messages to the journal's socket, if standard error leads to the journal as well.
-/// They stay on standard error if a drop-in hides that socket.
+/// Gives later messages a priority, if standard error leads to the journal.
 pub(crate) fn prefer_journal() {
-    if !etcd_platform::logging::journal_reads_stderr() {
+    let is_journal = etcd_platform::logging::journal_reads_stderr();
+    USES_JOURNAL.store(is_journal, Ordering::Relaxed);
+}
+
+/// Sends later messages to the journal's socket, unless a drop-in hides it.
+///
+/// Only for a process that keeps running: journald finds the unit of a datagram through its sender,
+/// so `journalctl -u` would lack what a process says just before it ends.
+pub(super) fn use_socket() {
+    if !uses_journal() {
         return;
     }
     let Ok(journal) = tracing_journald::layer() else {
@@ -36,7 +45,7 @@ pub(crate) fn prefer_journal() {
         .with_filter(filter_fn(|event| event.target() == module_path!()));
     let subscriber = tracing_subscriber::registry().with(journal);
     let is_installed = tracing::subscriber::set_global_default(subscriber).is_ok();
-    USES_JOURNAL.store(is_installed, Ordering::Relaxed);
+    USES_SOCKET.store(is_installed, Ordering::Relaxed);
 }
 
 pub(super) fn uses_journal() -> bool {
@@ -62,9 +71,17 @@ pub(super) fn line(level: Level, text: impl Display) {
     }
     let text = text.to_string();
     let text = without_secrets(&text);
-    match level {
-        Level::ERROR => tracing::error!("{text}"),
-        Level::WARN => tracing::warn!("{text}"),
-        _ => tracing::info!("{text}"),
+    let is_direct = USES_SOCKET.load(Ordering::Relaxed);
+    // The prefixes of sd-daemon(3).
+    let priority = match level {
+        // An error may be the last message.
+        Level::ERROR => 3,
+        Level::WARN if is_direct => return tracing::warn!("{text}"),
+        Level::WARN => 4,
+        _ if is_direct => return tracing::info!("{text}"),
+        _ => 6,
+    };
+    for line in text.lines() {
+        eprint(format_args!("<{priority}>{line}"));
     }
 }

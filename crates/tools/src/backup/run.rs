@@ -102,6 +102,7 @@ async fn archive_continuously(
         return Err(BackupError::ReadOnlyInSandbox(location));
     }
     units::mark_as_archiver()?;
+    log::use_socket();
     let mut options = archiver_options(settings, sources, location, settings.directory.clone());
     let original = variable(IDENTITY_VARIABLE, &[]);
     options.identity_source = original.filter(|it| Some(it) != options.identity.as_ref());

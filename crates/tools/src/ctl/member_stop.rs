@@ -69,11 +69,7 @@ fn judge(facts: &Facts, named: &[String]) -> Result<(Verdict, bool), Failure> {
             .iter()
             .flat_map(|it| [&it.login_error, &it.error])
             .flatten();
-        if let Some(error) = errors.find(|it| {
-            ["user name", "auth", "permission"]
-                .iter()
-                .any(|part| it.to_string().contains(part))
-        }) {
+        if let Some(error) = errors.find(|it| it.lacks_credentials()) {
             return Err(Failure::error(format!(
                 "{error}: pass the credentials of a user with the root role"
             )));

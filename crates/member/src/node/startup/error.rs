@@ -7,6 +7,7 @@ use etcd_base::disk::{REBUILD, parent_of};
 use etcd_base::types::MemberId;
 use etcd_datadir::migration::Rejection;
 use etcd_datadir::pairing::Mismatch;
+use etcd_platform::diagnostic::shell_word;
 use etcd_storage::store::{StoreError, database_path};
 
 /// Data that cannot be used as it is, so that a restart does not help.
@@ -35,13 +36,13 @@ pub enum UnusableData {
     #[error(
         "restoring a snapshot into {data_dir} was interrupted: repeat etcdutl snapshot restore with --data-dir \
          {data_dir}, or remove {member_dir} to start with an empty cluster",
-        data_dir = parent_of(member_dir).display()
+        data_dir = word(parent_of(member_dir))
     )]
     InterruptedRestore { member_dir: PathBuf },
     #[error(
-        "{member_dir} belongs to another etcd package: stop that etcd, then run mv {member_dir} {own_member_dir} to migrate the data \
+        "{member_dir} belongs to another etcd package: stop that etcd, then run mv {from} {to} to migrate the data \
          at the next start (or start with --data-dir={data_dir}); remove it to start with an empty cluster",
-        data_dir = parent_of(member_dir).display()
+        from = word(member_dir), to = word(own_member_dir), data_dir = word(parent_of(member_dir))
     )]
     OtherPackage {
         member_dir: PathBuf,
@@ -61,6 +62,10 @@ pub enum UnusableData {
     /// The account of a repair that has failed for good.
     #[error("{0}")]
     Unrepairable(String),
+}
+
+fn word(path: impl AsRef<Path>) -> String {
+    shell_word(&path.as_ref().to_string_lossy())
 }
 
 impl UnusableData {

@@ -61,6 +61,7 @@ use etcd_core::auth::Tokens;
 use etcd_core::machine::Effect;
 use etcd_core::raft::WitnessRequest;
 use etcd_peer::Peers;
+use etcd_platform::diagnostic::shell_word;
 use etcd_storage::wal::LogReader;
 
 /// Maximum number of checkpoints waiting to be written.
@@ -469,7 +470,7 @@ pub(crate) fn rejoin_advice(settings: &Settings) -> String {
          the settings that the command prints; to restore the whole cluster instead, stop all members first, then \
          restore the same snapshot on each, with the same program",
         settings.member_dir.display(),
-        settings.peer_urls.join(","),
-        name = settings.name
+        shell_word(&settings.peer_urls.join(",")),
+        name = shell_word(&settings.name)
     )
 }

@@ -310,7 +310,9 @@ impl HashChecker {
                 "failed hash kv request"
                                 );
             });
-            (MemberId(member.id), response.ok())
+            // A member that has yet to apply the compaction has another hash for the same data.
+            let is_comparable = |it: &PeerHash| Some(it.hash.hash) != ours.legacy_hash;
+            (MemberId(member.id), response.ok().filter(is_comparable))
         }))
         .await
     }

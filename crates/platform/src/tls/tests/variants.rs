@@ -104,6 +104,9 @@ fn files_of_any_editor_are_read() {
             })
         }),
         ("no line end at the end", |text| text.trim().into()),
+        ("concatenated without a line end at the end", |text| {
+            text.replace("-----\n-----BEGIN", "----------BEGIN").into()
+        }),
         ("text around the blocks", |text| {
             let text = text.replace(
                 "-----BEGIN",
@@ -141,7 +144,7 @@ fn files_of_any_editor_are_read() {
     assert_eq!(serve(all, all, all).unwrap(), expected);
 }
 
-const SHARED_LINE: &str = "-----BEGIN needs a line of its own";
+const SHARED_LINE: &str = "BEGIN needs a line of its own";
 
 /// Forms that are not PEM, and the cause that is named for each.
 const MANGLED: &[(Save, &str)] = &[
@@ -171,7 +174,8 @@ fn a_mangled_file_is_rejected_with_its_cause() {
             serve(cert, key, &save(&authority)),
         ] {
             let error = served.unwrap_err().to_string();
-            assert!(error.contains(cause), "{error}");
+            let logged = etcd_base::secrets::without_secrets(&error);
+            assert!(logged.contains(cause), "{logged}");
         }
     }
 }
@@ -179,13 +183,11 @@ fn a_mangled_file_is_rejected_with_its_cause() {
 #[test]
 fn a_mangled_certificate_of_a_bundle_is_named() {
     let [good, other] = ["one", "two"].map(|name| Authority::new(name).pem);
-    let mut bundles: Vec<_> = MANGLED
+    let bundles: Vec<_> = MANGLED
         .iter()
         .filter(|(_, cause)| !cause.contains("DER"))
         .map(|(save, cause)| ([good.as_bytes(), &save(&other)].concat(), *cause))
         .collect();
-    // The first of two concatenated files has no line end at its end.
-    bundles.push((format!("{}{other}", good.trim_end()).into(), SHARED_LINE));
     for (bundle, cause) in bundles {
         let (found, defects) = pem::certificates(&bundle, None).unwrap();
         assert_eq!((found.len(), defects.len()), (1, 1), "{cause}");
@@ -273,7 +275,7 @@ fn what_cannot_be_read_is_named_with_a_remedy() {
         (
             cert,
             "secret",
-            format!("{no_key}: no line starts with -----BEGIN"),
+            format!("{no_key}: it has no BEGIN line"),
         ),
         (
             cert,

@@ -56,7 +56,8 @@ pub(super) async fn must_be_empty(
     if client.range(request, None).await?.kvs.is_empty() {
         return Ok(());
     }
-    let (quoted, plain) = (quote(prefix), String::from_utf8_lossy(prefix));
+    let quoted = quote(prefix);
+    let plain = etcd_platform::diagnostic::shell_word(&String::from_utf8_lossy(prefix));
     let remove = format!("{quotes}etcdctl del --prefix {plain}{quotes}");
     let message = format!("prefix {quoted} has keys. Delete with {remove} first");
     Err(Failure::new(code::INVALID_INPUT, message))
