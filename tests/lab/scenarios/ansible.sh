@@ -253,7 +253,8 @@ scenario_ansible_upgrades() {
     foreign=/old/
     run m2 tar -cP /etc/etcd/clients | run m1 tar -xP
     start_load "$as_web" 0.5
-    unchanged_by 2 'would downgrade' -e "$(fake_packages 0.1.0)"
+    unchanged_by 2 'older than 0.7.0' -e "$(fake_packages 0.6.0)"
+    unchanged_by 2 'would downgrade' -e "$(fake_packages 0.7.0)"
     unchanged_by 2 'would skip a release' -e "$(fake_packages 0.99.0)"
     add_host 5
     add_host 6

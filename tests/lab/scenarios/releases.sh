@@ -159,10 +159,10 @@ old_release_upgrade() {
     keys=$(all_keys 1)
 
     # A rolling upgrade gets no further than the first host's package.
-    program=$(run m1 sha256sum /usr/bin/etcd)
-    assert_refused 1 "$(installation "$1" /packages | sed 's| [^ ]*etcd-client_[^ ]*||')"
+    program=$(run m1 sha256sum /usr/bin/etcd /usr/bin/etcdctl)
+    assert_refused 1 "$(installation "$1" /packages)"
     grep -q 'First run systemctl stop' "$work/output" || fail "the refusal does not say what to do: $(<"$work/output")"
-    assert_eq "$(run m1 sha256sum /usr/bin/etcd)" "$program" "the program after the refusal"
+    assert_eq "$(run m1 sha256sum /usr/bin/etcd /usr/bin/etcdctl)" "$program" "the programs after the refusal"
 
     follow m1 "old release: save"
     for number in 1 2 3; do follow m$number "old release: stop"; done
