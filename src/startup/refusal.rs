@@ -25,7 +25,8 @@ impl Refusal {
     /// Only an operator can end the problem.
     pub(crate) fn lasting(problem: Diagnostic) -> Self {
         Self {
-            problem: Box::new(problem),
+            // Even if a running member would only warn about it.
+            problem: Box::new(problem.critical_if(true)),
             is_final: true,
             step: StartupStep::Checks,
         }

@@ -4,16 +4,19 @@
 use std::fs::{self, File, Permissions};
 use std::io::Read;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::{BufMut, Bytes};
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
 use etcd_harness::{Capture, Member, Running, isolated_command, until, wait_for};
 use jiff::Timestamp;
 use prost::Message;
+
+use crate::skip::skip;
 
 /// Fails at once, where an unreachable member would take ten seconds.
 const DOWN: [(&str, &str); 1] = [("ETCDCTL_CACERT", "/missing.crt")];
@@ -504,4 +507,37 @@ fn the_journal_gets_a_failure_once_with_its_priority() {
     // A redirection takes the messages away from the journal.
     let said = host.expect(1, "etcd-backup", &variables);
     assert!(said.contains("/missing.crt") && !said.contains("<3>"));
+}
+
+#[test]
+fn an_archiver_sends_its_warnings_to_the_socket_of_the_journal() {
+    let host = BackupHost::new("127.0.0.1:1");
+    let mut mount = host.command("unshare -rm mount --bind run /run", &[]);
+    if !mount.capture().is_success {
+        return skip(
+            "the journal entries of backups",
+            "run as root, or allow unprivileged user namespaces",
+        );
+    }
+    fs::create_dir_all(host.path("run/systemd/journal")).unwrap();
+    let journal = UnixDatagram::bind(host.path("run/systemd/journal/socket")).unwrap();
+    let timeout = Some(Duration::from_secs(60));
+    journal.set_read_timeout(timeout).unwrap();
+    host.write("stream", "");
+    let stream = host.path("stream").metadata().unwrap();
+    let stream = format!("{}:{}", stream.dev(), stream.ino());
+    let archive = host.text("archive");
+    let variables = [("JOURNAL_STREAM", &*stream), ("ETCD_BACKUP_TO", &archive)];
+    let line = "exec unshare -rm sh -c 'mount --bind run /run && exec etcd-backup' 2>stream";
+    let mut archiver = host.command(line, &variables).spawn().unwrap();
+    let mut buffer = [0; 8192];
+    let received = journal.recv(&mut buffer);
+    archiver.kill().unwrap();
+    archiver.wait().unwrap();
+    let entry = String::from_utf8_lossy(&buffer[..received.unwrap()]);
+    // The binary form of a field: its name, its length and its value.
+    let priority = "PRIORITY\n\x01\0\0\0\0\0\0\x004\n";
+    assert!(entry.contains(priority), "{entry:?}");
+    assert!(entry.contains("trying again"), "{entry:?}");
+    assert_eq!(host.read("stream"), "");
 }

@@ -1,11 +1,5 @@
 //! Requests whose log entries some members could not apply.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
-
 use etcd_base::pb::authpb::Permission;
 use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
 use etcd_base::pb::etcdserverpb::cluster_client::ClusterClient;
@@ -42,7 +36,7 @@ async fn nested_put(member: &Member, depth: usize) -> Result<i64, String> {
 }
 
 #[tokio::test]
-async fn requests_are_proposed_only_if_every_member_applies_them_alike() {
+async fn deep_transactions_and_large_roles_need_only_a_quorum() {
     // Also formats each request.
     let flags = ["--max-txn-ops=1000", "--warning-apply-duration=1ns"];
     let mut members = Member::cluster(3, &flags);
@@ -57,46 +51,11 @@ async fn requests_are_proposed_only_if_every_member_applies_them_alike() {
         .unwrap_err();
     assert!(error.contains("nested more than 256 deep"), "{error}");
 
-    // Its level is remembered, if it was connected for long enough, until the proposer restarts.
-    for attempt in 1.. {
-        members[2].terminate();
-        if nested_put(&members[0], 50).await.is_ok() {
-            break;
-        }
-        assert!(attempt < 5, "the level is not remembered");
-        members[2].restart();
-        tokio::time::sleep(Duration::from_secs(attempt)).await;
-    }
+    members[2].terminate();
     members[0].terminate();
     members[0].restart();
-    assert_eq!(nested_put(&members[0], 49).await, Ok(8));
-    let error = nested_put(&members[0], 50).await.unwrap_err();
-    assert!(error.contains("is unreachable"), "{error}");
+    assert_eq!(nested_put(&members[0], 50).await, Ok(7));
 
-    // An earlier release responds to this route with 405, and upstream etcd with 404.
-    let status = Arc::new(AtomicU16::new(405));
-    let (listener, served) = (
-        TcpListener::bind(&members[2].peer_endpoint).unwrap(),
-        status.clone(),
-    );
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-            let head: String = lines.take_while(|it| !it.is_empty()).collect();
-            let status = if head.contains("/leases/many") {
-                served.load(Ordering::SeqCst)
-            } else {
-                404
-            };
-            let _ = write!(
-                stream,
-                "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
-            );
-        }
-    });
-    let error = nested_put(&members[0], 50).await.unwrap_err();
-    assert!(error.contains("upgrade it"), "{error}");
-    // Only a grant after which Go's sort reorders equal keys needs the other members.
     let mut client = AuthClient::connect(format!("http://{}", members[0].endpoint))
         .await
         .unwrap();
@@ -121,11 +80,7 @@ async fn requests_are_proposed_only_if_every_member_applies_them_alike() {
     for key in ('b'..='n').chain(['a']) {
         grant(key, "z").await.unwrap();
     }
-    let error = grant('f', "").await.unwrap_err();
-    assert!(error.message().contains("upgrade it"), "{error}");
-
-    status.store(404, Ordering::SeqCst);
-    assert_eq!(nested_put(&members[0], 50).await, Ok(9));
+    // Go's sort reorders the equal keys.
     grant('f', "").await.unwrap();
     let role = client
         .role_get(AuthRoleGetRequest {
