@@ -152,7 +152,7 @@ install:
 			$(SYSCONF_DIR)/etcd/gateway.conf $(SYSCONF_DIR)/etcd/grpc-proxy.conf \
 			-type f -group root -perm 0640 -exec chgrp etcd {} + && \
 		ETCD_BACKUP_SETTINGS=$(SYSCONF_DIR)/etcd/backup.conf $(LIBEXEC_DIR)/etcd-backup-setup protect && \
-		$(PREFIX)/bin/etcd package presets systemd/etcd.preset $(PRESET_DIR)/98-etcd.preset && \
+		$(PREFIX)/bin/etcd package presets systemd/etcd.preset --to $(PRESET_DIR)/98-etcd.preset && \
 		journalctl --update-catalog && \
 		{ [ ! -d /run/systemd/system ] || systemctl daemon-reload; } && \
 		$(LIBEXEC_DIR)/etcd-backup-setup restart; }

@@ -99,6 +99,7 @@ pub(super) enum PackageCommand {
     /// For make install: copy the presets, in the form that suits this host's systemd
     Presets {
         source: PathBuf,
+        #[arg(long = "to")]
         destination: PathBuf,
     },
     /// After set-up: keep the settings of the previous unit

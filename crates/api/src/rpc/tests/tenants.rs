@@ -255,14 +255,14 @@ fn administration_and_denials_are_audited_without_passwords() {
 
 #[test]
 fn writes_are_audited_by_prefix_and_keys_stay_text() {
-    run(async |world| {
+    run(async |member| {
         let filter = AuditFilter {
             writes: true,
             prefixes: vec!["a/".into()],
             ..AuditFilter::default()
         };
         let (anyone, long) = (User::anonymous(), format!("a/x{}", "é".repeat(600)));
-        let records = audited(world, filter, async |world| {
+        let records = audited(member, filter, async |world| {
             for key in [&b"b"[..], "a/\"é\n".as_bytes(), b"a/\xff", long.as_bytes()] {
                 anyone.must(world, "KV/Put", &put(key.to_vec(), 3)).await;
             }
@@ -277,7 +277,7 @@ fn writes_are_audited_by_prefix_and_keys_stay_text() {
                 anyone.must(world, "KV/DeleteRange", &delete).await;
             }
             // Its client gives up, but it will be applied.
-            let _held = hold_apply_thread(world).await;
+            let _held = hold_apply_thread(member).await;
             assert!(poll!(pin!(anyone.must(world, "KV/Put", &put("a/2", 3)))).is_pending());
         });
         let operations = json!([{"operation": "Compare", "key": "a/1"}, {"operation": "Put", "branch": "success", "key": "a/1"}]);
