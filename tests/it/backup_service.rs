@@ -531,7 +531,8 @@ fn an_archiver_sends_its_warnings_to_the_socket_of_the_journal() {
     let line = "exec unshare -rm sh -c 'mount --bind run /run && exec etcd-backup' 2>stream";
     let mut archiver = host.command(line, &variables).spawn().unwrap();
     let mut buffer = [0; 8192];
-    let received = journal.recv(&mut buffer);
+    // The library first tests the socket with an empty datagram.
+    let received = journal.recv(&mut buffer).and(journal.recv(&mut buffer));
     archiver.kill().unwrap();
     archiver.wait().unwrap();
     let entry = String::from_utf8_lossy(&buffer[..received.unwrap()]);

@@ -19,6 +19,8 @@ use etcd_base::go::os_error_text;
 
 /// How long NSS is waited for once DNS has failed.
 const NSS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a name server may be silent before the next one is asked as well.
+const HEAD_START: Duration = Duration::from_millis(500);
 
 /// A failed lookup. The text is Go's, such as `lookup x on 10.0.0.1:53: no such host`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -183,7 +185,8 @@ impl Resolver {
         Ok(names.collect())
     }
 
-    /// The first answer of any name server. Hickory's own pool gives up when one server refuses,
+    /// Asks the name servers in their order, as Go does, because a later one is often a public
+    /// fallback that denies internal names. Hickory's own pool gives up when one server refuses,
     /// and waits for a silent one although another has said that the name does not exist.
     async fn ask_all<'a, T, F>(
         &'a self,
@@ -193,19 +196,25 @@ impl Resolver {
         F: Future<Output = Result<T, NetError>>,
     {
         let mut answers = FuturesUnordered::new();
-        for server in &self.servers {
-            answers.push(ask(server));
-        }
+        let mut unasked = self.servers.iter();
         let mut failure = NetError::NoConnections;
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Ok(found) => return Ok(found),
-                Err(error) if is_denied_by_zone(&error) => return Err(error),
-                Err(_) if failure.is_no_records_found() => {}
-                Err(error) => failure = error,
+        loop {
+            if let Some(server) = unasked.next() {
+                answers.push(ask(server));
+            }
+            match tokio::time::timeout(HEAD_START, answers.next()).await {
+                Ok(Some(Ok(found))) => return Ok(found),
+                Ok(Some(Err(error))) if is_denied_by_zone(&error) => return Err(error),
+                Ok(Some(Err(_))) if failure.is_no_records_found() => {}
+                Ok(Some(Err(error))) => failure = error,
+                Ok(None) => return Err(failure),
+                // One server has denied the name without an SOA record, and the others are silent.
+                Err(_) if unasked.as_slice().is_empty() && failure.is_nx_domain() => {
+                    return Err(failure);
+                }
+                Err(_) => {}
             }
         }
-        Err(failure)
     }
 
     /// Asks for a name by itself and in the domains of the search list. If it is found nowhere, a
@@ -409,6 +418,24 @@ mod tests {
             let error = resolver.services("_x._tcp.ex.test.").await.unwrap_err();
             assert_eq!(error.cause, LookupFailure::NoSuchHost);
         }
+    }
+
+    #[tokio::test]
+    async fn a_fallback_is_not_asked_while_the_first_name_server_answers() {
+        let (knowing, _) = Resolver::of_zone("m1.ex.test. A 10.0.0.1").await;
+        let good = knowing.config.name_servers()[0].clone();
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        silent.set_nonblocking(true).unwrap();
+        let mut fallback = good.clone();
+        fallback.connections[0].port = silent.local_addr().unwrap().port();
+        let resolver = asking(vec![good, fallback]);
+        let found = addresses(&resolver, "m1.ex.test.").await;
+        assert_eq!(found.unwrap(), ["10.0.0.1"]);
+        assert!(silent.recv(&mut [0; 512]).is_err());
+        // This denial has no SOA record.
+        let denied = tokio::time::timeout(8 * HEAD_START, resolver.services("_x._tcp.ex.test."));
+        let error = denied.await.unwrap().unwrap_err();
+        assert_eq!(error.cause, LookupFailure::NoSuchHost);
     }
 
     #[tokio::test]
