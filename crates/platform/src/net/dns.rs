@@ -208,8 +208,8 @@ impl Resolver {
                 Ok(Some(Err(_))) if failure.is_no_records_found() => {}
                 Ok(Some(Err(error))) => failure = error,
                 Ok(None) => return Err(failure),
-                // One server has denied the name without an SOA record, and the others are silent.
-                Err(_) if unasked.as_slice().is_empty() && failure.is_nx_domain() => {
+                // One server has no such record but gave no SOA, and the others are silent.
+                Err(_) if unasked.as_slice().is_empty() && failure.is_no_records_found() => {
                     return Err(failure);
                 }
                 Err(_) => {}
@@ -374,7 +374,8 @@ mod tests {
 
     use super::*;
 
-    /// A name server that gives every query this response. `None`: it is silent.
+    /// A name server that gives every query this response. `None`: it is silent. Only a denial of
+    /// the whole name comes with an SOA record.
     async fn responding(code: Option<ResponseCode>) -> NameServerConfig {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
@@ -389,7 +390,9 @@ mod tests {
                 response.add_query(question.queries[0].clone());
                 let zone = Name::from_ascii("ex.test.").unwrap();
                 let soa = SOA::new(zone.clone(), zone.clone(), 1, 60, 60, 60, 60);
-                response.add_authority(Record::from_rdata(zone, 60, RData::SOA(soa)));
+                if code == ResponseCode::NXDomain {
+                    response.add_authority(Record::from_rdata(zone, 60, RData::SOA(soa)));
+                }
                 let response = response.to_vec().unwrap();
                 socket.send_to(&response, from).await.unwrap();
             }
@@ -433,6 +436,15 @@ mod tests {
         assert_eq!(found.unwrap(), ["10.0.0.1"]);
         assert!(silent.recv(&mut [0; 512]).is_err());
         // This denial has no SOA record.
+        let denied = tokio::time::timeout(8 * HEAD_START, resolver.services("_x._tcp.ex.test."));
+        let error = denied.await.unwrap().unwrap_err();
+        assert_eq!(error.cause, LookupFailure::NoSuchHost);
+    }
+
+    #[tokio::test]
+    async fn an_empty_answer_does_not_wait_for_a_silent_name_server() {
+        let empty = responding(Some(ResponseCode::NoError)).await;
+        let resolver = asking(vec![empty, responding(None).await]);
         let denied = tokio::time::timeout(8 * HEAD_START, resolver.services("_x._tcp.ex.test."));
         let error = denied.await.unwrap().unwrap_err();
         assert_eq!(error.cause, LookupFailure::NoSuchHost);
