@@ -55,7 +55,7 @@ async fn compare(
                     let idle_until = end.time.as_millisecond() - TOLERANCE_MILLISECONDS;
                     let next = log.split_after(index).1.first();
                     let is_early = next.is_some_and(|next| next.time.latest < idle_until)
-                        && timeline.uncertainty_at(end.time).is_none()
+                        && !timeline.doubts().any(|it| it.contains(end.time))
                         && !is_from_wal(storage, timeline, end).await?;
                     let key = foreign_key.unwrap_or(log.digest_key);
                     let digest = log.unkeyed_digest_at(index, None);
@@ -140,7 +140,7 @@ fn find_stalled_log(timeline: &Timeline) -> Option<&LogName> {
         let mut snapshots = timeline.snapshots.iter().filter(|it| it.proof.is_some());
         log.proof.is_some()
             && snapshots.any(|it| it.index > log.last_index && it.time.as_millisecond() < until)
-            && timeline.uncertainty_at(log.time).is_none()
+            && !timeline.doubts().any(|it| it.contains(log.time))
     };
     let logs = timeline.logs.iter().filter(is_overtaken);
     logs.min_by_key(|log| log.last_index)

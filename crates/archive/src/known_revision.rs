@@ -6,6 +6,8 @@
 
 use std::cmp::Reverse;
 
+use super::log_file::DecodedLog;
+use super::name::SnapshotName;
 use etcd_base::pb::archivepb::KnownRevision;
 
 /// A replay has another revision than the member had.
@@ -37,15 +39,53 @@ pub(super) struct RevisionCheck {
     pending: Vec<KnownRevision>,
     /// The last revision that is known to be the member's, too.
     agreed: i64,
+    /// The last entry at which the member's revision was known exactly, and the last at which it
+    /// was known at all.
+    exact_index: u64,
+    compared_index: u64,
+    /// Whether any file had known revisions.
+    has_revisions: bool,
+    may_be_upstream: bool,
 }
 
 impl RevisionCheck {
-    /// `revision`: that of the snapshot from which the replay starts.
-    pub(super) fn new(revision: i64) -> Self {
+    /// For a replay that starts from this snapshot.
+    pub(super) fn new(snapshot: &SnapshotName) -> Self {
         Self {
             pending: Vec::new(),
-            agreed: revision,
+            agreed: snapshot.revision,
+            exact_index: snapshot.index,
+            compared_index: snapshot.index,
+            has_revisions: false,
+            may_be_upstream: false,
         }
+    }
+
+    /// Takes the revisions of the next file of the replay.
+    pub(super) fn enter(&mut self, log: &DecodedLog) {
+        // While an archiver catches up, only its last file gets a revision.
+        let may_catch_up = log.name.proof.is_some_and(|it| it.uncertain.is_some());
+        let is_unstamped = log.entries.iter().all(|it| it.stamp() == 0);
+        self.may_be_upstream =
+            !log.revisions.is_empty() || is_unstamped && (self.may_be_upstream || may_catch_up);
+        self.has_revisions |= !log.revisions.is_empty();
+        self.add(log.revisions.clone());
+    }
+
+    /// Whether the current file may have been read from an upstream member's WAL.
+    pub(super) fn may_be_upstream(&self) -> bool {
+        self.may_be_upstream
+    }
+
+    /// Whether the replay had exactly the member's revision at this entry, or later.
+    pub(super) fn is_exact_at(&self, index: u64) -> bool {
+        self.exact_index >= index
+    }
+
+    /// The last entry that has been compared, if the member's revisions end before this one.
+    pub(super) fn end_before(&self, index: u64) -> Option<u64> {
+        let has_ended = self.has_revisions && self.may_be_upstream && self.compared_index < index;
+        has_ended.then_some(self.compared_index)
     }
 
     pub(super) fn add(&mut self, revisions: Vec<KnownRevision>) {
@@ -66,7 +106,9 @@ impl RevisionCheck {
                     agreed: self.agreed,
                 });
             }
+            self.compared_index = index;
             if known.min == known.max {
+                self.exact_index = index;
                 self.agreed = revision;
             }
         }
@@ -80,7 +122,11 @@ mod tests {
 
     #[test]
     fn only_an_exact_revision_is_a_point_that_agrees() {
-        let mut check = RevisionCheck::new(3);
+        let name = "a-0/etcd-20270101T000000Z-rev3-entry0.db";
+        let Some(crate::Name::Snapshot(snapshot)) = crate::Name::parse(name) else {
+            panic!("{name}");
+        };
+        let mut check = RevisionCheck::new(&snapshot);
         let known = [(30, 9, 10), (2, 1, 1), (10, 5, 5), (20, 6, 8)];
         check.add(Vec::from(known.map(|(index, min, max)| KnownRevision {
             index,

@@ -285,41 +285,96 @@ impl Archive {
         if timeline.is_mixed() {
             return Err(Ambiguity::Mixed(timeline.id).into());
         }
+        let knowing = match target {
+            Target::Time(time) => timeline.knowing(time),
+            _ => None,
+        };
+        let timeline = knowing.as_ref().unwrap_or(timeline);
         for (name, before) in timeline.bases(target) {
-            let state = match self.load::<S>(name, scratch).await {
-                Ok(state) => state?,
-                Err(lost @ FileError::Lost { .. }) => {
-                    (self.warn)(&lost.to_string());
-                    continue;
-                }
-                Err(unavailable) => return Err(unavailable.into()),
+            let replayed = self.replay_confirmed::<S>(timeline, name, target, last_index, scratch);
+            let Some(found) = Box::pin(replayed).await? else {
+                continue;
             };
-            let replaying = Replaying {
-                archive: self,
-                timeline,
-                target,
-                found: Recovered {
-                    state,
-                    snapshot: *name,
-                    time: name.time,
-                    shortfall: None,
-                    is_last: false,
-                    is_unproved: false,
-                },
-                deferred: Vec::new(),
-                revisions: RevisionCheck::new(name.revision),
-                read_index: name.index,
-                covered: 0,
-                lost: None,
-                unavailable: None,
-            };
-            let found = replaying.run(last_index).await?;
             let (index, _) = found.state.position();
             if before.is_none_or(|before| found.shortfall.is_none() && index < before) {
                 return Ok(found);
             }
         }
         Err(NotCovered::DamagedSnapshots(timeline.id).into())
+    }
+
+    /// Returns only a state that an upstream member's revisions confirm. `None`: the snapshot is
+    /// lost.
+    async fn replay_confirmed<S: Replayed>(
+        &self,
+        timeline: &Timeline,
+        name: &SnapshotName,
+        target: Target,
+        last_index: u64,
+        scratch: &Path,
+    ) -> Result<Option<Recovered<S>>, RecoveryError> {
+        let replay = |target| self.replay_from::<S>(timeline, name, target, last_index, scratch);
+        let Some((mut found, mut revisions)) = replay(target).await? else {
+            return Ok(None);
+        };
+        let (index, revision) = found.state.position();
+        if !revisions.may_be_upstream() || revisions.is_exact_at(index) {
+            return Ok(Some(found));
+        }
+        self.look_ahead(timeline, name, &mut found.state, &mut revisions)?;
+        let confirmed = revisions.end_before(index);
+        if confirmed.is_none() && found.state.position().0 == index {
+            return Ok(Some(found));
+        }
+        // A state cannot go back, and there is room for one at a time.
+        drop(found);
+        let again = replay(confirmed.map_or(target, Target::Index)).await?;
+        Ok(again.map(|(mut found, _)| {
+            if confirmed.is_some() {
+                found.shortfall = Some(Shortfall::Unconfirmed { revision });
+            }
+            found
+        }))
+    }
+
+    /// `None`: the snapshot is lost.
+    async fn replay_from<S: Replayed>(
+        &self,
+        timeline: &Timeline,
+        name: &SnapshotName,
+        target: Target,
+        last_index: u64,
+        scratch: &Path,
+    ) -> Result<Option<(Recovered<S>, RevisionCheck)>, RecoveryError> {
+        let state = match self.load::<S>(name, scratch).await {
+            Ok(state) => state?,
+            Err(lost @ FileError::Lost { .. }) => {
+                (self.warn)(&lost.to_string());
+                return Ok(None);
+            }
+            Err(unavailable) => return Err(unavailable.into()),
+        };
+        let mut replaying = Replaying {
+            archive: self,
+            timeline,
+            target,
+            found: Recovered {
+                state,
+                snapshot: *name,
+                time: name.time,
+                shortfall: None,
+                is_last: false,
+                is_unproved: false,
+            },
+            deferred: Vec::new(),
+            revisions: RevisionCheck::new(name),
+            read_index: name.index,
+            covered: 0,
+            lost: None,
+            unavailable: None,
+        };
+        replaying.run(last_index).await?;
+        Ok(Some((replaying.found, replaying.revisions)))
     }
 }
 
@@ -345,7 +400,7 @@ struct Replaying<'a, S> {
 }
 
 impl<S: Replayed> Replaying<'_, S> {
-    async fn run(mut self, last_index: u64) -> Result<Recovered<S>, RecoveryError> {
+    async fn run(&mut self, last_index: u64) -> Result<(), RecoveryError> {
         let shortfall = match self.apply_log()? {
             Some(next) => self.check_next(&next),
             None => {
@@ -372,9 +427,9 @@ impl<S: Replayed> Replaying<'_, S> {
             // follows it.
             let mut snapshots = self.timeline.snapshots.iter();
             let is_listed = snapshots.any(|it| it.time == time && it.index <= self.read_index);
-            self.found.shortfall = self.found.shortfall.or(doubt).filter(|_| !is_listed);
+            self.found.shortfall = self.found.shortfall.take().or(doubt).filter(|_| !is_listed);
         }
-        Ok(self.found)
+        Ok(())
     }
 
     /// Applies entries up to the target. Returns the change after it, if there is one.
@@ -408,7 +463,7 @@ impl<S: Replayed> Replaying<'_, S> {
                 LogReadResult::End => return Ok(None),
             };
             self.lost = None;
-            self.revisions.add(log.revisions);
+            self.revisions.enter(&log);
             self.check_revision()?;
             for archived in log.entries {
                 if archived.is_change() && self.excludes(&archived) {

@@ -82,8 +82,8 @@ pub enum Shortfall {
     #[error("{}: {gap}", unreached(*target))]
     Unreached { target: Target, gap: Gap },
     #[error(
-        "cannot determine which changes were committed by {}: from {} to {}, they went through an upstream etcd member, or \
-         clocks were skewed or stepped. List the changes with `etcdutl log`, and select one with --revision",
+        "cannot determine which changes were committed by {}: from {} to {}, no archiver was running, they went through \
+         an upstream etcd member, or clocks were skewed or stepped. List the changes with `etcdutl log`, and select one with --revision",
         local(*time), local(*from), local(*to)
     )]
     UncertainTime {
@@ -91,6 +91,10 @@ pub enum Shortfall {
         from: Timestamp,
         to: Timestamp,
     },
+    #[error(
+        "revision {revision} cannot be confirmed, because the archive has no revision of the upstream member from then on"
+    )]
+    Unconfirmed { revision: i64 },
     /// The state is of an earlier timeline.
     #[error(transparent)]
     NoTimeline(Box<NotCovered>),

@@ -155,9 +155,7 @@ impl Retention {
             }
             let base = needed.iter().map(|snapshot| snapshot.index).min();
             needed.extend(timeline.snapshots.last());
-            let bounding = timeline
-                .uncertainties()
-                .filter_map(|(.., snapshot)| snapshot);
+            let bounding = timeline.doubts().filter_map(|it| it.snapshot);
             needed.extend(bounding.filter(|it| base.is_some_and(|base| it.index > base)));
             for (period, numbers) in &retained {
                 for number in numbers {

@@ -117,7 +117,7 @@ impl Timeline {
         self.snapshots.iter().chain(unusable)
     }
 
-    fn all_logs(&self) -> impl Iterator<Item = &LogName> {
+    pub(super) fn all_logs(&self) -> impl Iterator<Item = &LogName> {
         let unusable = self.unusable.iter().filter_map(|name| match name {
             Name::Log(log) => Some(log),
             _ => None,
@@ -255,32 +255,6 @@ impl Timeline {
             .fold(self.highest_revision(), i64::min)
     }
 
-    /// The periods in which it is not known which changes had been made, each with the snapshot
-    /// that ends it early.
-    pub(super) fn uncertainties(
-        &self,
-    ) -> impl Iterator<Item = (Timestamp, Timestamp, Option<&SnapshotName>)> {
-        let proofs = self
-            .all_logs()
-            .filter_map(|log| Some((log.last_index, log.proof?)));
-        proofs.flat_map(|(index, proof)| {
-            let uncertain = proof.uncertain.map(|(from, to)| {
-                // It has all of these changes, so they were made by then.
-                let later = self
-                    .snapshots
-                    .iter()
-                    .filter(|it| it.index >= index && it.time < to);
-                let first = later.min_by_key(|it| it.time);
-                (from, first.map_or(to, |it| it.time), first)
-            });
-            let repeated = proof.repeated.map(|(from, to)| (from, to, None));
-            uncertain
-                .into_iter()
-                .chain(repeated)
-                .filter(|(from, to, _)| from < to)
-        })
-    }
-
     /// Whether a recovery window has this time.
     pub(super) fn has_time(&self, time: Timestamp) -> bool {
         // Names have whole seconds.
@@ -288,12 +262,6 @@ impl Timeline {
             it.first_time <= time && time.as_second() <= it.last_time.as_second()
         };
         self.windows().iter().any(covers) && self.uncertainty_at(time).is_none()
-    }
-
-    /// The period of uncertainty that contains a time.
-    pub(super) fn uncertainty_at(&self, time: Timestamp) -> Option<(Timestamp, Timestamp)> {
-        let mut periods = self.uncertainties().map(|(from, to, _)| (from, to));
-        periods.find(|(from, to)| *from < time && time < *to)
     }
 
     /// Whether the names of the files that end by an entry show a change after the target.
@@ -370,16 +338,21 @@ impl Timeline {
     /// What can be restored, oldest first.
     pub fn windows(&self) -> Vec<RecoveryWindow> {
         let mut windows: Vec<RecoveryWindow> = Vec::new();
+        let unknown = self.unknown_times();
         for &first in &self.snapshots {
             let before = windows.last();
             if before.is_none_or(|before| before.last_index < first.index) {
-                windows.push(self.stretch_from(first));
+                windows.push(self.stretch_from(first, &unknown));
             }
         }
         windows
     }
 
-    fn stretch_from(&self, first: SnapshotName) -> RecoveryWindow {
+    fn stretch_from(
+        &self,
+        first: SnapshotName,
+        unknown: &[(Timestamp, Timestamp)],
+    ) -> RecoveryWindow {
         let path = self.path_after(first.index);
         let last_index = path.last().map_or(first.index, |log| log.last_index);
         // The files that a restore relies on.
@@ -393,18 +366,8 @@ impl Timeline {
         let first_time = snapshots.map(|it| it.time).fold(first.time, Ord::min);
         let logged_until = logs.map(|log| log.time).fold(first_time, Ord::max);
         let mut last_time = logged_until;
-        let mut windows: Vec<_> = self
-            .uncertainties()
-            .map(|(from, to, _)| (from, to))
-            .collect();
-        windows.sort();
-        let mut uncertain: Vec<(Timestamp, Timestamp)> = Vec::new();
-        for (from, to) in windows.into_iter().filter(|(_, to)| *to > first_time) {
-            match uncertain.last_mut() {
-                Some(before) if before.1 >= from => before.1 = before.1.max(to),
-                _ => uncertain.push((from.max(first_time), to)),
-            }
-        }
+        let later = unknown.iter().filter(|(_, to)| *to > first_time);
+        let mut uncertain = Vec::from_iter(later.map(|&(from, to)| (from.max(first_time), to)));
         while let Some((from, _)) = uncertain.pop_if(|(_, to)| *to > last_time) {
             last_time = last_time.min(from);
         }

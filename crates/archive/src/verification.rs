@@ -200,7 +200,7 @@ async fn verify_timeline(
     check_latest(&replay)?;
     let (mut unknown, known) = checks_beside_path(archive, timeline, first).await?;
     let mut has_revisions = !known.is_empty();
-    let mut revisions = RevisionCheck::new(first.revision);
+    let mut revisions = RevisionCheck::new(first);
     revisions.add(known);
     revisions.compare(first.index, first.revision)?;
     let mut hashes = compare(&replay, &mut unknown)?;

@@ -69,6 +69,8 @@ pub(super) struct Tip {
     /// No later entry was committed before then.
     pub(super) covered: i64,
     pub(super) skew: i64,
+    /// The last barrier, if this process has written the log up to here.
+    pub(super) barrier: Option<Barrier>,
 }
 
 impl Tip {
@@ -82,6 +84,7 @@ impl Tip {
             revision: proof.revision,
             covered: name.time.as_millisecond(),
             skew: proof.skew,
+            barrier: None,
         })
     }
 }
@@ -113,6 +116,8 @@ pub(super) struct Collector {
     current_at: Option<Instant>,
     last_barrier: Barrier,
     pending: VecDeque<Barrier>,
+    /// The last entry that was committed while the clocks may have been stepped unnoticed.
+    unobserved_index: u64,
     /// The earliest time of the last entry, and that of the entry before the open file.
     floor: i64,
     file_floor: i64,
@@ -134,6 +139,10 @@ impl Collector {
     /// Digests are chained before they are keyed.
     pub(super) fn new(tip: Tip, position: LogPosition, barrier: Barrier) -> Self {
         let tip = Tip { position, ..tip };
+        let has_steady_clock = tip.barrier.is_some_and(|before| {
+            let expected = before.latest_at(barrier.responded);
+            expected.abs_diff(barrier.observed.bounds.latest) <= TOLERANCE_MILLISECONDS as u64
+        });
         let mut this = Self {
             tip,
             closed: tip,
@@ -141,6 +150,7 @@ impl Collector {
             current_at: None,
             last_barrier: barrier,
             pending: VecDeque::new(),
+            unobserved_index: if has_steady_clock { 0 } else { barrier.index },
             floor: 0,
             file_floor: 0,
             batches: Vec::new(),
@@ -161,6 +171,7 @@ impl Collector {
         let position = self.tip.position.keyed(self.tip.digest_key);
         Tip {
             position,
+            barrier: Some(self.last_barrier).filter(|_| self.unobserved_index <= position.index),
             ..self.tip
         }
     }
@@ -276,14 +287,20 @@ impl Collector {
     ) -> Result<(), MemberError> {
         let next = self.pending.front();
         let latest = next.map_or(arrived, |next| next.observed.bounds.latest);
+        let index = self.tip.position.index + 1;
+        // An unlimited skew makes readers ignore the entry's timestamp.
+        let skew = if index <= self.unobserved_index {
+            i64::MAX
+        } else {
+            self.tip.skew.max(next.map_or(0, |next| next.observed.skew))
+        };
         let observed = Observed {
             bounds: TimeBounds {
                 earliest: self.reached.max(0),
                 latest: latest.max(0),
             },
-            skew: self.tip.skew.max(next.map_or(0, |next| next.observed.skew)),
+            skew,
         };
-        let index = self.tip.position.index + 1;
         let archived = ArchivedEntry::decode(data.clone(), observed, self.floor);
         let archived = archived.filter(|archived| archived.entry.index == index);
         let archived = archived.ok_or(MemberError::SkippedEntry(index))?;

@@ -12,7 +12,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use jiff::Timestamp;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -273,8 +272,8 @@ impl<'a> Maintenance<'a> {
         health.is_recovery_key_unverified.set(is_unverified);
         if let (true, Some(timeline), Some(now)) = (is_recheck, timeline, now) {
             // Only a new snapshot ends a period of uncertainty that reaches into the future.
-            let is_open = |(_, to, _): (_, Timestamp, _)| to.as_second() > now.as_second() + 60;
-            tended.needs_snapshot |= timeline.uncertainties().any(is_open);
+            let mut doubts = timeline.doubts();
+            tended.needs_snapshot |= doubts.any(|it| it.to.as_second() > now.as_second() + 60);
         }
         if base.is_none() && tended.base.is_some() {
             let cause = format!(

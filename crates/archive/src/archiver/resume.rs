@@ -168,6 +168,7 @@ impl<'a> Resumption<'a> {
                 revision: timeline.highest_revision(),
                 covered: log.covered,
                 skew: 0,
+                barrier: None,
             })),
             Err(FileError::Lost { .. }) => Ok(None),
             Err(unavailable) => Err(unavailable),
@@ -243,6 +244,7 @@ impl<'a> Resumption<'a> {
             revision: barrier.revision,
             covered: 0,
             skew: 0,
+            barrier: None,
         };
         let mut collector = Collector::new(tip, position, barrier);
         let parent = self.parent(catalog, before, &barrier).await?;

@@ -296,8 +296,9 @@ impl History {
     /// Sets the time to that of an entry, if it has one: its proposer's where that is plausible,
     /// else the latest possible.
     fn update_time(&mut self, archived: &ArchivedEntry) {
-        let (stamp, latest) = (archived.stamp(), archived.time.latest);
-        let is_plausible = latest == 0 || stamp.abs_diff(latest) < 1000;
+        let (stamp, TimeBounds { earliest, latest }) = (archived.stamp(), archived.time);
+        let is_near = stamp > earliest.saturating_sub(1000) && stamp < latest.saturating_add(1000);
+        let is_plausible = latest == 0 || stamp > 0 && is_near;
         let time = if is_plausible { stamp } else { latest };
         if time > 0 {
             self.time = Some(at_millisecond(time));

@@ -300,3 +300,35 @@ fn a_verification_lists_the_archive_again_if_a_file_is_deleted_meanwhile() {
         assert!(error.starts_with("there is no snapshot"), "{error}");
     });
 }
+
+#[test]
+fn a_clock_that_is_corrected_while_no_archiver_runs_omits_no_write() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        world.sites.truncate(1);
+        world.processes.truncate(1);
+        let life = world.sites[0].borrow().clone();
+        let set_clocks = |world: &World, offset| {
+            world.processes[0].host.clock_offset.set(offset);
+            let members = &mut life.borrow_mut().members;
+            members.iter_mut().for_each(|it| it.clock_offset = offset);
+        };
+        set_clocks(&world, 20_000);
+        world.start(0);
+        sleep(Duration::from_secs(20)).await;
+        world.stop_in_order(0).await;
+        sleep(Duration::from_secs(12)).await;
+        life.borrow_mut().put(Some(0), 1001, world.clock.now());
+        set_clocks(&world, 0);
+        sleep(Duration::from_secs(14)).await;
+        let time = at_millisecond(world.clock.now());
+        sleep(Duration::from_secs(14)).await;
+        world.start(0);
+        sleep(Duration::from_secs(20)).await;
+        let archive = world.open(&world.files()).await;
+        let wanted = wanted(Target::Time(time), None);
+        let found = archive.recover::<Model>(&wanted, world.scratch.path());
+        let error = found.await.err().unwrap().to_string();
+        assert!(error.contains("no archiver was running"), "{error}");
+    });
+}

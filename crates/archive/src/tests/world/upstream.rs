@@ -277,3 +277,68 @@ fn an_unknown_entry_is_a_failure_until_the_next_snapshot() {
         assert_eq!(world.error(0), "");
     });
 }
+
+#[test]
+fn a_point_in_an_outage_is_restored_only_if_a_later_revision_confirms_it() {
+    for diverges in [false, true] {
+        in_virtual_time(async {
+            let mut world = archived_cluster(1).await;
+            let agreed = write_and_wait(&mut world, 20).await;
+            world.stop_in_order(0).await;
+            if diverges {
+                world.upstream(0).diverges_at = agreed.index + 1;
+            }
+            let target = write_and_wait(&mut world, 5).await;
+            write_and_wait(&mut world, 5).await;
+            world.start(0);
+            sleep(Duration::from_secs(20)).await;
+            let archive = world.open(&world.files()).await;
+            let wanted = wanted(Target::Revision(target.revision), None);
+            let scratch = world.scratch.path();
+            match archive.recover::<Model>(&wanted, scratch).await {
+                Ok(found) => assert!(!diverges && found.state.content == target.content),
+                Err(error) => {
+                    let advice = format!("--revision={},", agreed.revision);
+                    assert!(diverges && error.to_string().contains(&advice), "{error}");
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn a_time_is_known_if_any_archiver_was_running() {
+    for (seed, seconds) in (0..).zip([2, 4, 12, 40]) {
+        in_virtual_time(async {
+            let mut world = seeded_cluster(seed, 2).await;
+            world.stop_in_order(1).await;
+            // Like a paused archiver, it will go on from its own last file.
+            let hidden = world.files();
+            let mut points = Vec::new();
+            for _ in 0..3 {
+                let state = write_and_wait(&mut world, seconds).await;
+                points.push((at_millisecond(world.clock.now() - 500), state));
+            }
+            world.stop_in_order(0).await;
+            let complete = std::mem::replace(&mut world.store.shared.lock().files, hidden);
+            world.start(1);
+            sleep(Duration::from_secs(20)).await;
+
+            let alone = world.open(&world.files()).await;
+            let both = world.files().into_iter().chain(complete).collect();
+            let both = world.open(&both).await;
+            let (time, _) = points[1];
+            let scratch = world.scratch.path();
+            let unknown = wanted(Target::Time(time), None);
+            assert!(alone.recover::<Model>(&unknown, scratch).await.is_err());
+            for &(time, state) in &points[..2] {
+                let wanted = wanted(Target::Time(time), None);
+                let found = both.recover::<Model>(&wanted, scratch).await;
+                assert_eq!(found.unwrap().state.content, state.content, "{seconds}");
+                assert!(both.coverage(&wanted, scratch).await.is_ok());
+                let offered = invariants::offered(&both.catalog);
+                assert!(offered.iter().any(|it| (it.1..=it.2).contains(&time)));
+            }
+        });
+    }
+}
