@@ -71,9 +71,9 @@ workloads: export WORKLOAD_SEEDS ?= 100
 workloads: deps
 	$(CARGO) test --package etcd-core $(OPTIMISED) --test workloads workloads_match -- --nocapture
 
-## archive-sim simulate the life cycles of $(SEEDS) archives
+## archive-sim simulate the life cycles of $(SEEDS) archives, and 40 days of one with a long window
 archive-sim: deps
-	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test $(OPTIMISED) --quiet --package etcd-archive --lib life_cycle -- --nocapture
+	ARCHIVE_SEEDS=$(SEEDS) ARCHIVE_DAYS=40 $(CARGO) test $(OPTIMISED) --quiet --package etcd-archive --lib life_cycle -- --nocapture
 
 ## upstream-archive  archive and restore members of upstream etcd; UPSTREAM_ETCDS='path …' as in docs/internals/testing.md
 upstream-archive: deps

@@ -342,6 +342,7 @@ fn an_archive_takes_the_place_of_the_snapshots() {
         hours: 1,
         days: 3,
         weeks: 0,
+        window_hours: 0,
     };
     until("the retention is recorded", || {
         let shown = host

@@ -31,6 +31,7 @@ mod coverage;
 mod encryption;
 mod file_error;
 mod fork;
+mod full_verification;
 mod headroom;
 mod key_id;
 mod known_revision;
@@ -68,6 +69,7 @@ pub use encryption::{
     PublicKey, is_encrypted,
 };
 pub use file_error::{FileError, UnreadableFile};
+pub use full_verification::{CheckedFiles, VerificationScope, verify_files};
 pub use headroom::{NoHeadroom, headroom_bytes, require_headroom};
 pub use key_id::{KeyId, KeySet};
 pub use local_file::PathError;
@@ -88,4 +90,4 @@ pub use retention_record::RetentionRecord;
 pub use selection::RecoveryOptions;
 pub use snapshot::{index_and_revision, last_revision};
 pub use timeline::{KeyPeriod, RecoveryWindow, Target, Timeline};
-pub use verification::{VerificationError, verify};
+pub use verification::{VerificationError, Verified, verify};

@@ -23,6 +23,7 @@ pub struct RetentionSettings {
     pub hours: Option<usize>,
     pub days: Option<usize>,
     pub weeks: Option<usize>,
+    pub window_hours: Option<usize>,
 }
 
 fn short_hash(bytes: &[u8]) -> String {
@@ -58,7 +59,9 @@ impl RetentionSettings {
                 hours: self.hours.unwrap_or(unset.hours),
                 days: self.days.unwrap_or(unset.days),
                 weeks: self.weeks.unwrap_or(unset.weeks),
-            },
+                window_hours: self.window_hours.unwrap_or(unset.window_hours),
+            }
+            .simplified(),
         }
     }
 }
@@ -111,6 +114,8 @@ pub(super) fn inherited(
             .extend(times);
     }
     let retention = clusters.into_values().fold(least, Retention::extended_to);
+    let logs = catalog.timeline(own).into_iter();
+    let retention = logs.fold(retention, Retention::extended_to_log_of);
     (retention != least).then(|| RetentionRecord {
         owner: INHERITED.to_owned(),
         retention,
@@ -156,18 +161,21 @@ mod tests {
             hours: Some(2),
             days: None,
             weeks: None,
+            window_hours: None,
         };
         let record = settings.record(Some(Retention {
             hours: 48,
             days: 1,
             weeks: 60,
+            window_hours: 0,
         }));
         assert_eq!(
             record.retention,
             Retention {
                 hours: 2,
                 days: 7,
-                weeks: 60
+                weeks: 60,
+                window_hours: 0
             }
         );
         assert!(
@@ -199,7 +207,12 @@ mod tests {
                 .map(|day| day * 24)
                 .chain(70 * 7 * 24..71 * 7 * 24 + 5),
         );
-        let retention = |[hours, days, weeks]: [usize; 3]| Retention { hours, days, weeks };
+        let retention = |[hours, days, weeks]: [usize; 3]| Retention {
+            hours,
+            days,
+            weeks,
+            window_hours: 0,
+        };
         for (earlier, expected) in [
             ([24, 7, 5], None),
             ([2, 3, 1], None),

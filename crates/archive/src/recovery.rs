@@ -29,6 +29,7 @@ use super::storage::{Decrypting, Storage};
 use super::timeline::{Target, Timeline};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::types::BoxError;
+use etcd_core::mvcc::{KvHash, MvccError};
 
 /// A state that entries are applied to.
 pub trait Replayed: Sized {
@@ -38,6 +39,7 @@ pub trait Replayed: Sized {
     /// The last entry applied, and the revision.
     fn position(&self) -> (u64, i64);
     fn advance(&mut self, entry: ArchivedEntry) -> Result<(), BoxError>;
+    fn content_hash(&self) -> Result<KvHash, MvccError>;
 }
 
 /// A state, and where in the archive it is.
@@ -354,6 +356,19 @@ impl Archive {
             }
             Err(unavailable) => return Err(unavailable.into()),
         };
+        let replayed = self.replay_on(state, timeline, name, target, last_index);
+        replayed.await.map(Some)
+    }
+
+    /// `state`: that of the snapshot.
+    pub(super) async fn replay_on<S: Replayed>(
+        &self,
+        state: S,
+        timeline: &Timeline,
+        name: &SnapshotName,
+        target: Target,
+        last_index: u64,
+    ) -> Result<(Recovered<S>, RevisionCheck), RecoveryError> {
         let mut replaying = Replaying {
             archive: self,
             timeline,
@@ -374,7 +389,7 @@ impl Archive {
             unavailable: None,
         };
         replaying.run(last_index).await?;
-        Ok(Some((replaying.found, replaying.revisions)))
+        Ok((replaying.found, replaying.revisions))
     }
 }
 

@@ -226,6 +226,10 @@ impl Replayed for Replay {
     fn advance(&mut self, entry: ArchivedEntry) -> Result<(), BoxError> {
         self.apply(entry).map(drop)
     }
+
+    fn content_hash(&self) -> Result<KvHash, MvccError> {
+        self.hash()
+    }
 }
 
 /// A snapshot that cannot be read may be intact, so no older one may take its place.

@@ -2,11 +2,13 @@
 //!
 //! An archiver prunes its own timeline and those of its cluster that ended before it. Each keeps
 //! its latest snapshot, its latest one in each retained hour, day and week, and the files needed to
-//! restore any point within the retained hours. Periods without a snapshot do not count, so nothing
-//! is deleted merely because time has passed.
+//! restore any point within the retained hours. A longer window keeps the log, and a snapshot for
+//! each day. Periods without a file do not count, so nothing is deleted merely because time has
+//! passed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -26,7 +28,14 @@ impl fmt::Display for Retention {
             f,
             "{} hourly, {} daily and {} weekly snapshots",
             self.hours, self.days, self.weeks
-        )
+        )?;
+        match self.simplified().window_hours {
+            0 => Ok(()),
+            hours if hours.is_multiple_of(24) && hours > 24 => {
+                write!(f, " with a window of {} days", hours / 24)
+            }
+            hours => write!(f, " with a window of {hours} hours"),
+        }
     }
 }
 
@@ -35,7 +44,19 @@ impl Retention {
         hours: 24,
         days: 7,
         weeks: 5,
+        window_hours: 0,
     };
+
+    /// Its window covers a long weekend. An existing archive's disk was not sized for that.
+    pub(super) const OF_NEW_ARCHIVE: Self = Self {
+        window_hours: 4 * 24,
+        ..Self::DEFAULT
+    };
+
+    /// The hours of a window, rounded up.
+    pub fn hours_of(window: Duration) -> usize {
+        usize::try_from(window.as_secs().div_ceil(3600)).unwrap_or(usize::MAX)
+    }
 
     /// Keeps what either keeps.
     pub fn longest(self, other: Self) -> Self {
@@ -51,6 +72,7 @@ impl Retention {
             hours: choose(self.hours, other.hours),
             days: choose(self.days, other.days),
             weeks: choose(self.weeks, other.weeks),
+            window_hours: choose(self.window_hours, other.window_hours),
         }
     }
 
@@ -83,7 +105,31 @@ impl Retention {
                 self.days
             },
             weeks: self.weeks.max(count(week, |_| 0)),
+            ..self
         }
+    }
+
+    /// This retention, or one with the longer window that has left a timeline's log.
+    pub(super) fn extended_to_log_of(self, timeline: &Timeline) -> Self {
+        let hours = logged_hours([timeline], None).len();
+        // The log begins at the daily snapshot before the window.
+        if hours > self.hours.max(self.window_hours).saturating_add(26) {
+            Self {
+                window_hours: hours,
+                ..self
+            }
+        } else {
+            self
+        }
+    }
+
+    /// When the window begins, if it is longer than the hourly snapshots go back.
+    fn long_window(&self, lineage: &[Timeline], now: Option<Timestamp>) -> Option<Timestamp> {
+        let count = Some(self.window_hours).filter(|it| *it > self.hours)?;
+        // The current hour has only begun.
+        let hours = logged_hours(lineage, now).into_iter().rev();
+        let oldest = hours.take(count.saturating_add(1)).min()?;
+        Timestamp::from_second(oldest * 3600).ok()
     }
 
     /// The latest hours, days and weeks that have a snapshot.
@@ -137,9 +183,15 @@ impl Retention {
         let Some(window) = window.or(snapshots.map(|it| it.time).max()) else {
             return Vec::new();
         };
+        let long_window = self.long_window(&lineage, now);
         let mut obsolete = Vec::new();
         for timeline in &lineage {
             let mut needed = window_snapshots(timeline, window, timeline.id == own);
+            if let Some(begins) = long_window {
+                needed.extend(window_snapshots(timeline, begins, timeline.id == own));
+                needed.extend(daily_snapshots(timeline, begins));
+            }
+            let window = long_window.map_or(window, |begins| begins.min(window));
             // While archivers use different keys, each key alone must restore the latest state.
             for period in timeline
                 .key_periods()
@@ -280,11 +332,38 @@ fn window_snapshots(timeline: &Timeline, window: Timestamp, is_own: bool) -> Vec
     needed
 }
 
+/// The snapshots from `window` on that keep a replay within a day, and within one set of keys.
+fn daily_snapshots(timeline: &Timeline, window: Timestamp) -> Vec<&SnapshotName> {
+    let mut daily = BTreeMap::new();
+    let mut keys = Vec::new();
+    let mut needed = Vec::new();
+    for snapshot in &timeline.snapshots {
+        let has_new_keys = !keys.contains(&snapshot.keys);
+        keys.extend(has_new_keys.then_some(snapshot.keys));
+        if snapshot.time >= window {
+            daily.insert(day(snapshot.time), snapshot);
+            needed.extend(has_new_keys.then_some(snapshot));
+        }
+    }
+    needed.extend(daily.into_values());
+    needed
+}
+
+/// The hours up to `now` that have a log file.
+fn logged_hours<'a>(
+    timelines: impl IntoIterator<Item = &'a Timeline>,
+    now: Option<Timestamp>,
+) -> BTreeSet<i64> {
+    let logs = timelines.into_iter().flat_map(|it| &it.logs);
+    let past = logs.filter(|log| now.is_none_or(|now| log.time <= now));
+    past.map(|log| hour(log.time)).collect()
+}
+
 fn hour(time: Timestamp) -> i64 {
     time.as_second() / 3600
 }
 
-fn day(time: Timestamp) -> i64 {
+pub(super) fn day(time: Timestamp) -> i64 {
     time.as_second() / 86_400
 }
 
@@ -301,6 +380,7 @@ pub(super) mod tests {
         hours: 3,
         days: 2,
         weeks: 2,
+        window_hours: 0,
     };
 
     pub(crate) fn own() -> TimelineId {
@@ -374,6 +454,7 @@ pub(super) mod tests {
             hours: 0,
             days: 0,
             weeks: 0,
+            window_hours: 0,
         };
         let rest = left(&files.map(|path| (path.to_owned(), 9)), none);
         assert_eq!(rest.timelines[0].logs.len(), 2);
@@ -386,6 +467,7 @@ pub(super) mod tests {
             hours: 0,
             days: 1,
             weeks: 0,
+            window_hours: 0,
         };
         let rest = left(&files, none);
         assert_eq!(rest.timelines[0].windows().len(), 1);

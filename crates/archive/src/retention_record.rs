@@ -1,4 +1,7 @@
 //! The empty file whose name records what an archiver keeps (ADR 59).
+//!
+//! A record with a window is named `retention-OWNER.24hourly-720h-7d-5w.txt`. Release 0.7.0 takes
+//! that for 720 hourly snapshots, and so deletes nothing of the window.
 
 use std::fmt;
 
@@ -12,6 +15,20 @@ pub struct Retention {
     pub hours: usize,
     pub days: usize,
     pub weeks: usize,
+    /// For how many hours every change is kept, with daily snapshots beyond `hours`. Every change of
+    /// those `hours` is kept in any case.
+    pub window_hours: usize,
+}
+
+impl Retention {
+    /// The same retention, without a window that adds nothing.
+    #[must_use]
+    pub fn simplified(mut self) -> Self {
+        if self.window_hours <= self.hours {
+            self.window_hours = 0;
+        }
+        self
+    }
 }
 
 /// What one archiver keeps.
@@ -27,12 +44,22 @@ impl RetentionRecord {
         let mut fields = name.rsplitn(4, '-');
         let mut count = |unit| fields.next()?.strip_suffix(unit)?.parse().ok();
         let (weeks, days, hours) = (count('w')?, count('d')?, count('h')?);
+        let owner = fields.next().filter(|it| it.chars().all(is_plain))?;
+        let hourly = owner
+            .strip_suffix("hourly")
+            .and_then(|it| it.rsplit_once('.'));
+        let (owner, hours, window_hours) = match hourly {
+            Some((owner, hourly)) => (owner, hourly.parse().ok()?, hours),
+            None => (owner, hours, 0),
+        };
         let record = Self {
-            owner: fields
-                .next()
-                .filter(|it| it.chars().all(is_plain))?
-                .to_owned(),
-            retention: Retention { hours, days, weeks },
+            owner: owner.to_owned(),
+            retention: Retention {
+                hours,
+                days,
+                weeks,
+                window_hours,
+            },
         };
         (record.to_string() == path).then_some(record)
     }
@@ -50,8 +77,18 @@ impl RetentionRecord {
 
 impl fmt::Display for RetentionRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Retention { hours, days, weeks } = self.retention;
-        write!(f, "retention-{}-{hours}h-{days}d-{weeks}w.txt", self.owner)
+        let Retention {
+            hours,
+            days,
+            weeks,
+            window_hours,
+        } = self.retention;
+        write!(f, "retention-{}", self.owner)?;
+        match window_hours {
+            0 => write!(f, "-{hours}h")?,
+            _ => write!(f, ".{hours}hourly-{window_hours}h")?,
+        }
+        write!(f, "-{days}d-{weeks}w.txt")
     }
 }
 

@@ -14,7 +14,7 @@ use super::log_file::DecodedLog;
 use super::name::{SnapshotName, TimelineId};
 use super::reader::{LogReadResult, read};
 use super::recovery::{Archive, Replayed};
-use super::recovery_error::{Gap, RecoveryError};
+use super::recovery_error::{Gap, RecoveryError, Shortfall};
 use super::replay::Replay;
 use super::selection::RecoveryOptions;
 use super::timeline::{Target, Timeline};
@@ -32,6 +32,11 @@ pub enum VerificationError {
     NoSnapshot,
     #[error("{name} cannot be used")]
     UnusableFile { name: String },
+    #[error("the period after {snapshot} cannot be restored: {source}")]
+    Period {
+        snapshot: SnapshotName,
+        source: Box<Shortfall>,
+    },
     #[error("{0} has files of two timelines")]
     Mixed(TimelineId),
     #[error("entry {0} is missing, but there are later ones")]

@@ -74,9 +74,13 @@ impl<'a> Pruner<'a> {
         };
         let (own, mut others): (Vec<_>, Vec<_>) = records.partition(is_own);
         let recorded = policy_of(&own);
-        let mut wanted = self.settings.record(recorded);
         let mut outdated = Vec::new();
         let infers_all = own.is_empty() && others.is_empty();
+        let mut snapshots = catalog.timelines.iter().flat_map(|it| &it.snapshots);
+        // A number of hourly snapshots is a choice of the window, too.
+        let is_new = infers_all && snapshots.all(|it| it.is_kept) && self.settings.hours.is_none();
+        let default = is_new.then_some(Retention::OF_NEW_ARCHIVE);
+        let mut wanted = self.settings.record(recorded.or(default));
         // A new archiver cannot tell whether a record has expired. Surplus hours and days may just
         // await their deletion.
         let infers_weeks = own.is_empty() && known.is_empty() && refreshes;
@@ -85,7 +89,10 @@ impl<'a> Pruner<'a> {
                 .map_or(wanted.retention, |it| it.longest(wanted.retention));
             let mut inferred = inherited(catalog, id, least);
             if let Some(record) = inferred.as_mut().filter(|_| !infers_all) {
-                (record.retention.hours, record.retention.days) = (least.hours, least.days);
+                record.retention = Retention {
+                    weeks: record.retention.weeks,
+                    ..least
+                };
             }
             if let Some(record) = inferred.filter(|it| it.retention != least) {
                 outdated.extend(others.extract_if(.., |it| it.owner == INHERITED));

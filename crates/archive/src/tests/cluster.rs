@@ -23,6 +23,7 @@ use etcd_base::pb::membershippb::ClusterMemberAttrSetRequest;
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::BoxError;
 use etcd_core::machine::{Command, Request, redact};
+use etcd_core::mvcc::{KvHash, MvccError};
 
 const TOKEN: &str = "secret";
 
@@ -105,6 +106,15 @@ impl Replayed for Model {
         );
         *self = self.then(archived.entry.index, archived.request.as_ref());
         Ok(())
+    }
+
+    fn content_hash(&self) -> Result<KvHash, MvccError> {
+        Ok(KvHash {
+            hash: self.content as u32,
+            compact_revision: 0,
+            revision: self.revision,
+            legacy_hash: None,
+        })
     }
 }
 

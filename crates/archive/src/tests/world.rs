@@ -1,6 +1,7 @@
 //! Generates random events for clusters, archivers, clocks and the store, in virtual time.
 
 mod checks;
+mod month;
 mod scenarios;
 pub(super) mod upstream;
 pub(super) mod year;
@@ -38,6 +39,7 @@ const RETENTION: Retention = Retention {
     hours: 3,
     days: 1,
     weeks: 1,
+    window_hours: 0,
 };
 const HOUR: i64 = 3_600_000;
 /// Time in which an archiver notices what others did to the store.
@@ -429,6 +431,7 @@ impl World {
                 hours: Some(RETENTION.hours),
                 days: Some(RETENTION.days),
                 weeks: Some(RETENTION.weeks),
+                window_hours: None,
             }),
             host: Rc::new(host),
             site,

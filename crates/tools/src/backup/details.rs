@@ -5,25 +5,78 @@
 //! neither a reachable member nor a writable archive, whose failures are what it may have to
 //! report.
 
-use std::io::{self, ErrorKind};
+use std::fs::Permissions;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use etcd_archive::KeySet;
-use etcd_base::disk::{RealDisk, replace_file};
+use super::log;
+use super::settings::{LOCATION_VARIABLE, configured_variables, state_directory};
+use crate::archive_keys::variable;
+use etcd_archive::{KeySet, at_millisecond};
+use etcd_base::disk::sync_parent;
 use etcd_base::pb::archivepb::BackupDetails;
+use etcd_config::host_root;
 
 /// The file in the state directory that names the last log file that the archiver has uploaded.
 pub const LAST_SENT: &str = "queue/last-sent";
 const FILE: &str = ".verification";
+/// Those of the two archivers' units, relative to the host's root.
+const STATE_DIRECTORIES: [&str; 2] = ["var/lib/etcd-backup", "var/lib/etcd-archiver"];
 
 #[derive(Deserialize, Serialize)]
 struct VerificationRecord {
     location: String,
     unix_milliseconds: i64,
     error: Option<String>,
+    /// Until when the older files that were due have passed.
+    #[serde(default)]
+    passed_milliseconds: Option<i64>,
+}
+
+/// When the last scheduled verification of a location began that has passed.
+pub(super) fn last_passed(state: &Path, location: &str) -> Option<Timestamp> {
+    let record = read_record(&state.join(FILE)).ok()?;
+    let passed = record.passed_milliseconds;
+    (passed.filter(|_| record.location == public_location(location))).map(at_millisecond)
+}
+
+/// Lets the archiver of this host report a verification by hand, if that was of its location. One
+/// of the latest state alone ends no failure, which may be about an older file.
+pub(crate) fn record_manual_verification(location: &str, is_complete: bool, error: Option<String>) {
+    let configured = variable(
+        LOCATION_VARIABLE,
+        &configured_variables().unwrap_or_default(),
+    );
+    let is_own =
+        configured.is_some_and(|it| it.trim_end_matches('/') == location.trim_end_matches('/'));
+    // A scheduled verification records its own result.
+    if !is_own || state_directory().is_some() {
+        return;
+    }
+    let states = STATE_DIRECTORIES.map(|it| host_root().join(it));
+    for state in states.iter().filter(|it| it.join(LAST_SENT).exists()) {
+        let has_failed = match read_record(&state.join(FILE)) {
+            Ok(record) => record.error.is_some(),
+            Err(error) => error.kind() != ErrorKind::NotFound,
+        };
+        let passed = match &error {
+            // The scheduled verification then reads everything, until that passes.
+            Some(_) => Some(Timestamp::UNIX_EPOCH),
+            None if is_complete => Some(Timestamp::now()),
+            None if has_failed => continue,
+            None => last_passed(state, location),
+        };
+        if let Err(error) = record_verification(state, location, error.clone(), passed) {
+            log::warn(format_args!(
+                "cannot save the result in {}: {error}",
+                state.display()
+            ));
+        }
+    }
 }
 
 /// Saves the result of a verification that has just ended.
@@ -31,13 +84,22 @@ pub(super) fn record_verification(
     state: &Path,
     location: &str,
     error: Option<String>,
+    passed: Option<Timestamp>,
 ) -> io::Result<()> {
     let record = VerificationRecord {
         location: public_location(location),
         unix_milliseconds: Timestamp::now().as_millisecond(),
         error,
+        passed_milliseconds: passed.map(Timestamp::as_millisecond),
     };
-    replace_file(&RealDisk, &state.join(FILE), &serde_json::to_vec(&record)?)
+    // Root may be writing in the service's directory, so no link is followed.
+    let mut file = tempfile::NamedTempFile::new_in(state)?;
+    file.write_all(&serde_json::to_vec(&record)?)?;
+    file.as_file()
+        .set_permissions(Permissions::from_mode(0o644))?;
+    file.as_file().sync_all()?;
+    file.persist(state.join(FILE))?;
+    sync_parent(&state.join(FILE))
 }
 
 /// Saves the result of a verification that was killed, unless a failure with a reason is saved.
@@ -47,6 +109,7 @@ pub(super) fn record_unknown_failure(state: &Path) -> io::Result<()> {
         return Ok(());
     }
     // An empty file counts as a failure, and needs no space.
+    let _ = std::fs::remove_file(&path);
     std::fs::write(path, "")
 }
 
@@ -137,12 +200,12 @@ mod tests {
             keys: None,
             state: Some(state.path().to_owned()),
         };
-        record_verification(state.path(), "/old", None).unwrap();
+        record_verification(state.path(), "/old", None, None).unwrap();
         assert_eq!(archive.details().verification_age_milliseconds, None);
-        record_verification(state.path(), "/new", Some("gap".to_owned())).unwrap();
+        record_verification(state.path(), "/new", Some("gap".to_owned()), None).unwrap();
         record_unknown_failure(state.path()).unwrap();
         assert_eq!(archive.details().verification_error, "gap");
-        record_verification(state.path(), "/new", None).unwrap();
+        record_verification(state.path(), "/new", None, None).unwrap();
         record_unknown_failure(state.path()).unwrap();
         assert!(
             archive

@@ -93,7 +93,16 @@ mod tests {
                 create(&format!("{}T{hour:02}30", day.strftime("%Y%m%d")));
             }
         }
-        prune(&create("20260617T1200"), Retention { hours, days, weeks }).unwrap();
+        prune(
+            &create("20260617T1200"),
+            Retention {
+                hours,
+                days,
+                weeks,
+                window_hours: 0,
+            },
+        )
+        .unwrap();
         let remaining = snapshots(directory.path()).unwrap().into_iter();
         remaining.map(|(_, name)| name[9..18].to_owned()).collect()
     }

@@ -14,6 +14,7 @@ use super::error::{BackupError, failed};
 use super::members::BackupSources;
 use super::settings::{
     BackupSettings, COMPRESS_VARIABLE, LOCATION_VARIABLE, METRICS_VARIABLE, WAL_VARIABLE,
+    WINDOW_VARIABLE,
 };
 use super::snapshots::{SnapshotCheck, SnapshotRun};
 use super::{log, units, verification};
@@ -62,6 +63,11 @@ pub(crate) async fn run(options: RunOptions) -> Result<(), BackupError> {
             if settings.compresses {
                 log::warn(format_args!(
                     "{COMPRESS_VARIABLE} is ignored: only snapshots in an archive ({LOCATION_VARIABLE}) are compressed"
+                ));
+            }
+            if settings.retention.window_hours > 0 {
+                log::warn(format_args!(
+                    "{WINDOW_VARIABLE} is ignored: only an archive ({LOCATION_VARIABLE}) has the changes between snapshots"
                 ));
             }
             snapshot.run().await

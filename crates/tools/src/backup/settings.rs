@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::log;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, variable};
 use etcd_archive::Retention;
-use etcd_base::go::path_error;
+use etcd_base::go::{parse_duration_with_days, path_error};
 use etcd_base::types::BoxError;
 use etcd_config::host_root;
 use etcd_pki::{PkiStore, names};
@@ -21,6 +22,8 @@ pub const LOCATION_VARIABLE: &str = "ETCD_BACKUP_TO";
 pub const WAL_VARIABLE: &str = "ETCD_BACKUP_WAL_DIR";
 /// Names the address at which the archiver serves its metrics.
 pub const METRICS_VARIABLE: &str = "ETCD_BACKUP_METRICS";
+/// Says for how long an archive keeps every change.
+pub const WINDOW_VARIABLE: &str = "ETCD_BACKUP_WINDOW";
 pub(super) const COMPRESS_VARIABLE: &str = "ETCD_BACKUP_COMPRESS";
 /// How the variables begin that say how to connect to the members.
 pub(super) const CONNECTION_PREFIX: &str = "ETCDCTL_";
@@ -53,6 +56,8 @@ pub(crate) enum SettingsError {
     Compression(String),
     #[error("{name} must be a whole number, not '{value}'")]
     Count { name: &'static str, value: String },
+    #[error("{WINDOW_VARIABLE} must be a duration, such as 96h or 30d, not '{0}'")]
+    Window(String),
     #[error("ETCD_BACKUP_KEEP_*: all are 0, nothing would be kept")]
     NothingKept,
 }
@@ -101,15 +106,21 @@ impl BackupSettings {
         replaced.or_else(|| variable(name, &[]))
     }
 
-    /// The hours, days and weeks of the retention that are set. A default must not pass for a
-    /// setting, which may shorten an archive's retention.
-    pub(super) fn explicit_retention(&self) -> [Option<usize>; 3] {
-        let Retention { hours, days, weeks } = self.retention;
+    /// The hours, days, weeks and window of the retention that are set. A default must not pass for
+    /// a setting, which may shorten an archive's retention.
+    pub(super) fn explicit_retention(&self) -> [Option<usize>; 4] {
+        let Retention {
+            hours,
+            days,
+            weeks,
+            window_hours,
+        } = self.retention;
         let [hourly, daily, weekly] = KEEP_VARIABLES.map(|name| self.variable(name));
         [
             hourly.and(Some(hours)),
             daily.and(Some(days)),
             weekly.and(Some(weeks)),
+            self.variable(WINDOW_VARIABLE).and(Some(window_hours)),
         ]
     }
 }
@@ -200,6 +211,13 @@ fn compresses() -> Result<bool, SettingsError> {
     })
 }
 
+fn window_hours(value: String) -> Result<usize, SettingsError> {
+    match parse_duration_with_days(&value).map(u64::try_from) {
+        Ok(Ok(nanos)) => Ok(Retention::hours_of(Duration::from_nanos(nanos))),
+        _ => Err(SettingsError::Window(value)),
+    }
+}
+
 fn retention(configured: &BTreeMap<String, String>) -> Result<Retention, SettingsError> {
     let count = |name: &'static str, default: usize| {
         let parse = |value: String| {
@@ -219,6 +237,7 @@ fn retention(configured: &BTreeMap<String, String>) -> Result<Retention, Setting
         hours: count(hourly, Retention::DEFAULT.hours)?,
         days: count(daily, Retention::DEFAULT.days)?,
         weeks: count(weekly, Retention::DEFAULT.weeks)?,
+        window_hours: variable(WINDOW_VARIABLE, &[]).map_or(Ok(0), window_hours)?,
     };
     if [retention.hours, retention.days, retention.weeks] == [0; 3] {
         return Err(SettingsError::NothingKept);

@@ -447,6 +447,7 @@ mod tests {
             hours: 2,
             days: 0,
             weeks: 0,
+            window_hours: 0,
         };
         prune(&paths[2], retention).unwrap();
         assert_eq!(paths.map(|it| it.exists()), [false, true, true, true, true]);

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use nix::sys::stat::{Mode, umask};
 use tracing::Level;
 
-use super::details::{LAST_SENT, record_unknown_failure, record_verification};
+use super::details::{LAST_SENT, last_passed, record_unknown_failure, record_verification};
 use super::error::{BackupError, VerificationFailure, failed};
 use super::log;
 use super::member_disk::shared_disk;
@@ -43,10 +43,13 @@ pub(super) async fn verify(settings: &BackupSettings, location: &str) -> Result<
     let scratch = state.join(SCRATCH);
     // A killed run leaves a decrypted database.
     let _ = fs::remove_dir_all(&scratch);
-    let verified = restore(settings, location, &scratch).await;
+    let (began, passed) = (Timestamp::now(), last_passed(state, location));
+    let verified = restore(settings, location, passed, &scratch).await;
     let _ = fs::remove_dir_all(&scratch);
     let error = verified.as_ref().err().map(ToString::to_string);
-    record_verification(state, location, error).map_err(failed("save the result in", state))?;
+    let passed = verified.is_ok().then_some(began).or(passed);
+    record_verification(state, location, error, passed)
+        .map_err(failed("save the result in", state))?;
     verified.map_err(BackupError::Verification)
 }
 
@@ -92,9 +95,12 @@ fn remove_abandoned_scratch(state: &Path) -> io::Result<()> {
     }
 }
 
+/// `passed`: the last success. The first run only checks the latest state, because a set-up waits
+/// for it.
 async fn restore(
     settings: &BackupSettings,
     location: &str,
+    passed: Option<Timestamp>,
     scratch: &Path,
 ) -> Result<(), VerificationFailure> {
     fs::create_dir(scratch).map_err(failed("mkdir", scratch))?;
@@ -104,6 +110,12 @@ async fn restore(
         .args(["backup", "verify", "--from", location, "--scratch-dir"])
         .arg(scratch)
         .args(expectations(settings).into_iter().flatten())
+        .args(passed.map(|it| {
+            format!(
+                "--since={}s",
+                Timestamp::now().duration_since(it).as_secs().max(0)
+            )
+        }))
         .envs(&settings.overrides)
         .stderr(Stdio::piped())
         .kill_on_drop(true)

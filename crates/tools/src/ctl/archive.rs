@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, given_list, variable};
 use crate::backup::{self, ArchiverOptions, ArchiverSignals, METRICS_VARIABLE, WAL_VARIABLE};
 use crate::global::GlobalFlags;
+use etcd_archive::Retention;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 
@@ -23,14 +24,22 @@ pub(super) static COMMAND: Command = Command {
     short: "Runs continuous archiving for point-in-time recovery (PITR)",
     examples: EXAMPLES,
     flags: &[
-        Flag::uint("keep-hourly", "point-in-time recovery window in hours").or("24"),
+        Flag::duration(
+            "window",
+            "keep every change for this long, such as 30d (default: 4d in a new archive)",
+        ),
+        Flag::uint(
+            "keep-hourly",
+            "number of hourly snapshots to retain, with every change between them",
+        )
+        .or("24"),
         Flag::uint("keep-daily", "number of daily snapshots to retain").or("7"),
         Flag::uint("keep-weekly", "number of weekly snapshots to retain").or("5"),
         Flag::bool(
             "once",
             "save one snapshot that is exempt from retention, delete nothing, and exit",
         )
-        .excluding(&["keep-hourly", "keep-daily", "keep-weekly"]),
+        .excluding(&["window", "keep-hourly", "keep-daily", "keep-weekly"]),
         Flag::bool(
             "compress",
             "compress snapshots with zstd; upstream etcd cannot read them",
@@ -79,13 +88,16 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let count = usize::try_from(invocation.flags.uint(flag)).unwrap_or(usize::MAX);
         invocation.flags.is_given(flag).then_some(count)
     };
+    let [hours, days, weeks] = ["keep-hourly", "keep-daily", "keep-weekly"].map(count);
+    let window = Retention::hours_of(invocation.flags.duration("window"));
+    let window = invocation.flags.is_given("window").then_some(window);
     let is_continuous = !invocation.flags.bool("once");
     let options = ArchiverOptions {
         location: invocation.text(0),
         store_variables: Default::default(),
         // What systemd gives a service to keep its files in.
         state: std::env::var_os("STATE_DIRECTORY").map(PathBuf::from),
-        retention: is_continuous.then(|| ["keep-hourly", "keep-daily", "keep-weekly"].map(count)),
+        retention: is_continuous.then_some([hours, days, weeks, window]),
         compresses: invocation.flags.bool("compress"),
         identity,
         identity_source,

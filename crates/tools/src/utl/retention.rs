@@ -17,16 +17,17 @@ pub(super) static COMMAND: Command = Command {
     long: "Shows the retention of an archive, or shortens it.
 
 Each archiver records its settings in the archive, and the longest applies. To change it, set
-ETCD_BACKUP_KEEP_* on every host that archives. The --keep flags shorten the records of all hosts,
-including those that are gone, and delete the files that expire. A running archiver with a
+ETCD_BACKUP_WINDOW or ETCD_BACKUP_KEEP_* on every host that archives. The flags shorten the records
+of all hosts, including those that are gone, and delete the files that expire. A running archiver with a
 longer setting or default records it again within 5 minutes, which brings no file back.",
     examples: "  # List the files that 8 weeks would no longer keep
   etcdutl backup retention --keep-weekly=8 --dry-run",
     flags: &[
         FROM,
+        Flag::duration("window", "keep every change for at most this long"),
         Flag::uint(
             "keep-hourly",
-            "shorten the point-in-time recovery window to this many hours",
+            "retain at most this many hourly snapshots, and without --window, as many hours of changes",
         ),
         Flag::uint("keep-daily", "retain at most this many daily snapshots"),
         Flag::uint("keep-weekly", "retain at most this many weekly snapshots"),
@@ -42,10 +43,10 @@ longer setting or default records it again within 5 minutes, which brings no fil
 async fn run(invocation: Invocation) -> Result<(), Failure> {
     invocation.takes(0..=0, "pass the location with --from")?;
     let (flags, from) = (&invocation.flags, BackupLocation::of(&invocation)?);
-    let has_limit = LIMITS.iter().any(|name| flags.is_given(name));
+    let has_limit = flags.is_given("window") || LIMITS.iter().any(|name| flags.is_given(name));
     if flags.bool("dry-run") && !has_limit {
         return Err(Failure::args(
-            "--dry-run requires --keep-hourly, --keep-daily or --keep-weekly",
+            "--dry-run requires --window, --keep-hourly, --keep-daily or --keep-weekly",
         ));
     }
     let archive = from.open(&ReaderKeys::for_listing(&from.variables)).await?;
@@ -69,10 +70,21 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         hours: hours.unwrap_or(policy.hours),
         days: days.unwrap_or(policy.days),
         weeks: weeks.unwrap_or(policy.weeks),
+        window_hours: match hours {
+            _ if flags.is_given("window") => Retention::hours_of(flags.duration("window")),
+            Some(_) => 0,
+            None => policy.window_hours,
+        },
     };
+    if flags.is_given("window") && shorter.window_hours < shorter.hours {
+        return Err(Failure::args(
+            "the window includes the hourly snapshots: shorten those too, with --keep-hourly",
+        ));
+    }
+    let shorter = shorter.simplified();
     if shorter.longest(policy) != policy {
         return Err(Failure::args(
-            "this command only shortens the retention: to extend it, set ETCD_BACKUP_KEEP_* on a host that archives",
+            "this command only shortens the retention: to extend it, set ETCD_BACKUP_WINDOW or ETCD_BACKUP_KEEP_* on a host that archives",
         ));
     }
     if [shorter.hours, shorter.days, shorter.weeks] == [0; 3] {
@@ -117,7 +129,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         .filter(|it| it.retention.longest(shorter) != shorter)
     {
         let shortened = RetentionRecord {
-            retention: record.retention.shortest(shorter),
+            retention: record.retention.shortest(shorter).simplified(),
             ..record.clone()
         };
         shortened

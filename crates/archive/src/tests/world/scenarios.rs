@@ -240,6 +240,7 @@ fn a_shorter_retention_applies_at_once_on_a_disk_without_headroom() {
             hours: Some(hours),
             days: Some(0),
             weeks: Some(0),
+            window_hours: None,
         };
         world.processes[0].retention = Some(keeping(24));
         world.start(0);

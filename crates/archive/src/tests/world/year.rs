@@ -14,6 +14,7 @@ const EARLIER: Retention = Retention {
     hours: 2,
     days: 3,
     weeks: 20,
+    window_hours: 0,
 };
 
 struct Year {
@@ -146,6 +147,7 @@ impl Year {
             hours,
             days,
             weeks,
+            window_hours: None,
         });
         let before = self.promised.get(&at).copied();
         let unset = before.map_or(Retention::DEFAULT, |it| it.longest(Retention::DEFAULT));
@@ -153,6 +155,7 @@ impl Year {
             hours: hours.unwrap_or(unset.hours),
             days: days.unwrap_or(unset.days),
             weeks: weeks.unwrap_or(unset.weeks),
+            window_hours: 0,
         };
         // A longer setting counts once its archiver has reached the store.
         self.promised
@@ -337,7 +340,13 @@ impl Year {
         // Each archiver may save one in the same hour.
         let count = catalog.timelines[0].snapshots.len();
         assert!(
-            count <= HOSTS_MAX + 1 + recorded.hours + recorded.days + recorded.weeks,
+            count
+                <= HOSTS_MAX
+                    + 1
+                    + recorded.hours
+                    + recorded.days
+                    + recorded.weeks
+                    + recorded.window_hours,
             "{count} snapshots"
         );
         let archive = self.world.open(&self.world.files()).await;

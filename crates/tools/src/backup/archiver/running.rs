@@ -44,9 +44,9 @@ pub(crate) struct ArchiverOptions {
     pub(crate) members: Spec,
     /// The directory for the upload queue and for downloads. `None`: a temporary one.
     pub(crate) state: Option<PathBuf>,
-    /// The hours, days and weeks that are set. `None`: save one snapshot that is exempt from
-    /// retention, delete nothing, and end.
-    pub(crate) retention: Option<[Option<usize>; 3]>,
+    /// The hours, days, weeks and window that are set. `None`: save one snapshot that is exempt
+    /// from retention, delete nothing, and end.
+    pub(crate) retention: Option<[Option<usize>; 4]>,
     pub(crate) compresses: bool,
     pub(crate) identity: Option<String>,
     /// The file that `identity` is a copy of. The archiver ends when it changes.
@@ -111,11 +111,12 @@ pub(crate) async fn archive(
     };
     let once = is_once.then(|| stop.clone());
     let host = Rc::new(ArchiverHost::new(options.members, description, wal, once));
-    let retention = |[hours, days, weeks]: [Option<usize>; 3]| RetentionSettings {
+    let retention = |[hours, days, weeks, window_hours]: [Option<usize>; 4]| RetentionSettings {
         owner: owner(options.state.as_deref()),
         hours,
         days,
         weeks,
+        window_hours,
     };
     let archiver = Archiver {
         environment: host.clone(),

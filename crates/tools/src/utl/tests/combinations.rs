@@ -16,7 +16,7 @@ etcdctl member replace: peer-urls force drop-v2-keys
 etcdctl quota set: bytes history-bytes keys
 etcdctl restore: prefix exact-key kubernetes-namespace kubernetes-prefix at revision from timeline accept-earlier identity allow-unencrypted snapshot delete-newer \
     expired-leases dry-run yes
-etcdctl snapshot archive: keep-hourly keep-daily keep-weekly once compress identity recipients identity-source wal-dir metrics
+etcdctl snapshot archive: window keep-hourly keep-daily keep-weekly once compress identity recipients identity-source wal-dir metrics
 etcdctl snapshot report: snapshot-age forget archiver recovery-key-unverified location encrypted
 etcdctl snapshot restore: data-dir wal-dir initial-cluster initial-cluster-token initial-advertise-peer-urls name skip-hash-check \
     initial-memory-map-size bump-revision mark-compacted
@@ -24,9 +24,9 @@ etcdctl top: interval clients prefixes
 etcdctl usage: depth sort limit idle-since
 etcdctl version: release
 etcdutl backup list: from
-etcdutl backup retention: from keep-hourly keep-daily keep-weekly dry-run
+etcdutl backup retention: from window keep-hourly keep-daily keep-weekly dry-run
 etcdutl backup run: now verify
-etcdutl backup verify: from timeline identity allow-unencrypted scratch-dir max-age
+etcdutl backup verify: from timeline identity allow-unencrypted scratch-dir max-age all since
 etcdutl log: from timeline identity allow-unencrypted data-dir wal-dir key prefix
 etcdutl migrate: dry-run drop-v2-keys to wal-dir
 etcdutl snapshot restore: format disable-auth omit-damaged from at revision index timeline accept-earlier identity allow-unencrypted

@@ -1,0 +1,148 @@
+//! An archive with a long window, hour by hour: retention, damage and verification.
+
+use super::*;
+use crate::tests::invariants::{check_exact, offered};
+use crate::tests::memory::sizes;
+use crate::{Catalog, Name, RetentionRecord, VerificationScope, verify_files};
+
+const DAY: i64 = 24 * HOUR;
+
+/// One member with one archiver, whose retention has only this setting.
+fn archived_member(seed: u64, window_hours: Option<usize>) -> World {
+    let mut world = World::new(seed, false);
+    (world.sites, world.lives, world.processes) = Default::default();
+    let members = vec![ModelMember::default()];
+    world.add_site(Life::new(0xa, 0, EMPTY, members, world.clock.now()));
+    world.processes.truncate(1);
+    world.processes[0].retention = Some(RetentionSettings {
+        owner: "host".to_owned(),
+        hours: None,
+        days: None,
+        weeks: None,
+        window_hours,
+    });
+    world
+}
+
+impl World {
+    async fn pass_hours(&mut self, hours: i64) {
+        for _ in 0..hours {
+            let began = Instant::now();
+            self.happen(Event::Write).await;
+            sleep(Duration::from_secs(12)).await;
+            // The snapshot is due an hour after the end of the previous one's download.
+            advance(Duration::from_secs(3600) - began.elapsed()).await;
+            self.store.shared.lock().deletions.clear();
+        }
+        sleep(Duration::from_secs(20)).await;
+    }
+
+    fn listed(&self) -> Catalog {
+        Catalog::new(sizes(&self.files()))
+    }
+
+    async fn problems(&self, files: &Files, scope: VerificationScope) -> Vec<String> {
+        let archive = self.open(files).await;
+        let checked = verify_files::<Model>(&archive, None, scope, self.scratch.path()).await;
+        Vec::from_iter(checked.unwrap().problems.iter().map(ToString::to_string))
+    }
+
+    /// Random times since `from` are restored exactly if they are listed, and refused otherwise.
+    /// Returns how many were listed.
+    async fn check_times(&mut self, from: i64, samples: usize) -> usize {
+        let (archive, lives) = (self.open(&self.files()).await, self.lives());
+        let (offered, mut restored) = (offered(&archive.catalog), 0);
+        for _ in 0..samples {
+            let time = at_millisecond(self.random.random_range(from..self.clock.now() - HOUR));
+            let wanted = wanted(Target::Time(time), None);
+            let is_listed = offered.iter().any(|it| (it.1..=it.2).contains(&time));
+            match archive.recover::<Model>(&wanted, self.scratch.path()).await {
+                Ok(found) => check_exact(&lives, &archive.catalog, &wanted, &found),
+                Err(error) => assert!(!is_listed, "{time} is listed, but: {error}"),
+            }
+            restored += usize::from(is_listed);
+        }
+        restored
+    }
+}
+
+/// `ARCHIVE_DAYS=40` keeps a window of 30 days.
+#[test]
+fn the_life_cycle_of_a_long_window_keeps_every_change_with_few_snapshots() {
+    let days = std::env::var("ARCHIVE_DAYS").map_or(7, |it| it.parse().unwrap());
+    let window_days: i64 = days * 3 / 4;
+    in_virtual_time(async {
+        let mut world = archived_member(0, Some(24 * window_days as usize));
+        let began = world.clock.now();
+        world.start(0);
+        world.pass_hours(24 * days).await;
+        let (now, files) = (world.clock.now(), world.files());
+        let timeline = &world.listed().timelines[0];
+        let snapshots = timeline.snapshots.len() as i64;
+        println!("{snapshots} snapshots after {days} days");
+        assert!(snapshots <= 24 + window_days.max(7) + 6, "{snapshots}");
+        let oldest = timeline.logs[0].time.as_millisecond();
+        assert!(oldest > now - (window_days + 1) * DAY - 2 * HOUR);
+        assert_eq!(world.check_times(now - window_days * DAY, 20).await, 20);
+        assert_eq!(
+            world.problems(&files, VerificationScope::All).await,
+            [""; 0]
+        );
+
+        // A week of daily runs finds each damaged file, and so does one full verification.
+        let names = files.keys().filter(|it| Name::parse(it).is_some());
+        for name in names.sample(&mut world.random, 4) {
+            let mut damaged = files.clone();
+            let mut content = files[name].to_vec();
+            *content.last_mut().unwrap() ^= 4;
+            damaged.insert(name.clone(), content.into());
+            let found = world.problems(&damaged, VerificationScope::All).await;
+            assert!(
+                found.iter().any(|it| it.contains(name)),
+                "{name}: {found:?}"
+            );
+            let mut finding_days = 0;
+            for day in 0..7 {
+                let [since, now] = [day, day + 1].map(|it| at_millisecond(now + it * DAY));
+                let found = world.problems(&damaged, VerificationScope::Due { since, now });
+                finding_days += i32::from(found.await.iter().any(|it| it.contains(name)));
+            }
+            assert_eq!(finding_days, 1, "{name}");
+        }
+
+        let mut logs = timeline.logs.iter().filter(|it| !it.is_idle());
+        let lost = logs.nth(30).unwrap().to_string();
+        world.store.shared.lock().files.remove(&lost);
+        world.pass_hours(3).await;
+        world.check_times(began, 40).await;
+    });
+}
+
+#[test]
+fn only_a_new_archive_gets_the_default_window() {
+    for (is_new, name) in [
+        (true, "retention-host.24hourly-96h-7d-5w.txt"),
+        (false, "retention-host-24h-7d-5w.txt"),
+    ] {
+        in_virtual_time(async {
+            let mut world = archived_member(0, None);
+            if !is_new {
+                world
+                    .store
+                    .shared
+                    .lock()
+                    .files
+                    .insert(name.to_owned(), "".into());
+            }
+            for _ in 0..2 {
+                world.start(0);
+                world.pass_hours(1).await;
+                world.stop_in_order(0).await;
+                assert_eq!(
+                    world.listed().retention,
+                    [RetentionRecord::parse(name).unwrap()]
+                );
+            }
+        });
+    }
+}
