@@ -473,6 +473,30 @@ fn a_configured_host_verifies_its_archive_and_doctor_shows_a_failure() {
     fs::write(it.path("etc/etcd/backup.conf"), lines.concat()).unwrap();
     etcdutl(&host, &["backup", "verify"]).unwrap();
     etcdutl(&host, &["backup", "verify", "--from", &archive]).unwrap();
+
+    // The archiver of this host reports a verification by hand.
+    fs::create_dir_all(it.path("var/lib/etcd-backup/queue")).unwrap();
+    fs::write(it.path("var/lib/etcd-backup/queue/last-sent"), "").unwrap();
+    let record = it.path("var/lib/etcd-backup/.verification");
+    let has_failure = || {
+        !fs::read_to_string(&record)
+            .unwrap()
+            .contains("\"error\":null")
+    };
+    etcdutl(&host, &["backup", "verify"]).unwrap();
+    assert!(!has_failure());
+    fs::write(&record, "").unwrap();
+    etcdutl(&host, &["backup", "verify"]).unwrap();
+    assert!(
+        has_failure(),
+        "the latest state says nothing of older files"
+    );
+    let result = etcdutl(&host, &["backup", "verify", "--all", "-w=json"]).unwrap();
+    assert!(!has_failure());
+    let result: serde_json::Value = serde_json::from_str(result.lines().next().unwrap()).unwrap();
+    assert_eq!(result["problems"], serde_json::json!([]));
+    assert!(result["files"]["snapshots"].as_u64() > Some(0), "{result}");
+
     // The settings are not those of another location.
     fs::rename(&archive, it.path("other")).unwrap();
     assert_fails(

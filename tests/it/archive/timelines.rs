@@ -258,7 +258,7 @@ fn the_archives_of_recorded_releases_are_restored() {
         let archive = format!("--from={}/{name}", stored.path().display());
         assert_eq!(keys(&archive, &[]), "b c leased", "{commit}");
         assert_eq!(keys(&archive, &["--revision=4"]), "a b c", "{commit}");
-        etcdutl(&[], &["backup", "verify", &archive]).expect(commit);
+        etcdutl(&[], &["backup", "verify", &archive, "--all"]).expect(commit);
     }
 }
 
