@@ -15,8 +15,8 @@ pub struct Retention {
     pub hours: usize,
     pub days: usize,
     pub weeks: usize,
-    /// For how many hours every change is kept, with daily snapshots beyond `hours`. Every change of
-    /// those `hours` is kept in any case.
+    /// For how many hours every change is kept, with daily snapshots beyond `hours`. Every change
+    /// of those `hours` is kept in any case.
     pub window_hours: usize,
 }
 

@@ -163,6 +163,9 @@ pub(super) struct ArchiverSetup {
     /// Encrypt the archive, with this public age key as a recovery key; can be repeated
     #[arg(long, value_name = "KEY")]
     pub(super) backup_recipient: Vec<String>,
+    /// Keep every change for this long, such as 30d [default: 4d in a new archive]
+    #[arg(long, value_name = "DURATION", value_parser = window)]
+    pub(super) backup_window: Option<String>,
     /// Serve the archiver's /metrics at a port or ADDRESS:PORT, in plaintext
     #[arg(long, value_name = "ADDRESS", value_parser = etcd_tools::backup::metrics_address)]
     pub(super) metrics: Option<SocketAddr>,
@@ -340,6 +343,9 @@ pub(super) struct Init {
     /// Encrypt the archive, with this public age key as a recovery key; can be repeated
     #[arg(long, value_name = "KEY", requires = "backup_to")]
     pub(super) backup_recipient: Vec<String>,
+    /// Keep every change for this long, such as 30d [default: 4d in a new archive]
+    #[arg(long, value_name = "DURATION", value_parser = window, requires = "backup_to")]
+    pub(super) backup_window: Option<String>,
     /// Serve /metrics and health checks at a port, ADDRESS:PORT or URL, in plaintext unless it has
     /// https://. Hosts that join later do the same
     #[arg(long, value_name = "ADDRESS", value_parser = metrics_url)]
@@ -571,6 +577,11 @@ pub(super) struct Rotate {
     pub(super) again: bool,
     #[command(flatten)]
     pub(super) authorities: Authorities,
+}
+
+/// The text stays as it is, for backup.conf.
+fn window(text: &str) -> Result<String, String> {
+    duration(text).map(|_| text.to_owned())
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

@@ -62,9 +62,14 @@ fn only_the_periodic_snapshots_of_a_directory_decide_its_key() {
     let recipient = etcd_archive::PrivateKey::generate(&[]).public();
     let archive = host.path("srv/archive");
     host.etcd(&format!(
-        "{INIT} --backup-to {} --backup-recipient {recipient}",
+        "{INIT} --backup-to {} --backup-recipient {recipient} --backup-window 30d",
         archive.display()
     ));
+    let retention = format!("backup retention --from {}", archive.display());
+    let shown = host
+        .command(env!("CARGO_BIN_EXE_etcdutl"), &retention)
+        .output();
+    assert!(text(&shown.unwrap()).contains("with a window of 30 days"));
     // As on a host that has joined without --backup-to.
     fs::write(host.path("etc/etcd/backup.conf"), "").unwrap();
     let own_key = host.path("own.key");

@@ -25,7 +25,7 @@ use etcd_base::types::ClusterId;
 use etcd_config as config;
 use etcd_pki::files::{self, FileAccess};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_tools::backup::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE};
+use etcd_tools::backup::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE, WINDOW_VARIABLE};
 use etcd_tools::signals;
 
 const ARCHIVER: &str = "etcd-archiver.service";
@@ -63,6 +63,7 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
             .metrics
             .map(|it| (METRICS_VARIABLE.to_owned(), it.to_string())),
     );
+    shown.extend((options.backup_window).map(|it| (WINDOW_VARIABLE.to_owned(), it)));
     let identity = host.backup_setting(IDENTITY_VARIABLE)?;
     if !recovery_keys.is_empty() {
         let keys = Vec::from_iter(recovery_keys.iter().cloned()).join(",");

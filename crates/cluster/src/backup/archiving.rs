@@ -23,7 +23,7 @@ use etcd_client::Client;
 use etcd_config::{self as config, Config};
 use etcd_pki::files;
 use etcd_platform::diagnostic::shell_word;
-use etcd_tools::backup::{LAST_SENT, WAL_VARIABLE};
+use etcd_tools::backup::{LAST_SENT, WAL_VARIABLE, WINDOW_VARIABLE};
 use etcd_tools::latest_state::ARCHIVER_LAG_MAX;
 use etcd_tools::utl::BUMP_MARGIN;
 
@@ -49,6 +49,8 @@ pub(crate) enum ArchivingHost<'a> {
 
 pub(crate) struct Archiving {
     location: String,
+    /// `None`: the setting stays as it is.
+    window: Option<String>,
     catalog: Catalog,
     /// Whether the settings change.
     differs: bool,
@@ -81,6 +83,7 @@ impl Archiving {
     pub(crate) async fn plan(
         host: &Host,
         location: String,
+        window: Option<String>,
         writer: ArchivingHost<'_>,
     ) -> Outcome<Self> {
         service::require(&[TIMER, ARCHIVER]).await?;
@@ -89,7 +92,7 @@ impl Archiving {
                  choose a new one, because the two services have different users"
                 .into());
         }
-        let contents = host.backup_settings(&location)?;
+        let contents = settings(host, &location, window.as_deref())?;
         let variables = config::variables(&contents)?;
         let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();
         let mut creates_key = false;
@@ -127,6 +130,7 @@ impl Archiving {
             .or(running);
         Ok(Self {
             location,
+            window,
             catalog,
             differs,
             creates_key,
@@ -207,7 +211,8 @@ impl Plan for Archiving {
             );
             // An earlier step may have created the archive key.
             switch.change(what, async {
-                host.replace_file(SETTINGS, &host.backup_settings(&self.location)?, 0o600)
+                let contents = settings(host, &self.location, self.window.as_deref())?;
+                host.replace_file(SETTINGS, &contents, 0o600)
             });
         }
         switch.set_enabled(TIMER, true);
@@ -236,6 +241,14 @@ impl Plan for Archiving {
         steps.then(async move { host.write_journal(JOURNAL, earlier) });
         steps.attempt(switch, rollback, result);
         Ok(())
+    }
+}
+
+fn settings(host: &Host, location: &str, window: Option<&str>) -> Outcome<Vec<u8>> {
+    let file = host.backup_settings(location)?;
+    match window {
+        Some(window) => Ok(config::edit(&file, &[(WINDOW_VARIABLE, Some(window))])?),
+        None => Ok(file),
     }
 }
 

@@ -116,7 +116,7 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
             recovery_keys: &recovery_keys,
             is_replaced: replaces_member,
         };
-        archiving = Some(Archiving::plan(host, location, writer).await?);
+        archiving = Some(Archiving::plan(host, location, options.backup_window, writer).await?);
     }
     let needs_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
     let mut lacks_auth = true;

@@ -186,7 +186,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
                 is_replaced: false,
             },
         };
-        archiving = Some(Archiving::plan(host, location, writer).await?);
+        archiving = Some(Archiving::plan(host, location, None, writer).await?);
     }
     Ok(JoinPlan {
         config: service.config,
