@@ -11,14 +11,15 @@ use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
 /// The magic numbers of other file formats, their names, and the command that unpacks them to
 /// standard output.
-const PACKED: [(&[u8], &str, &str); 6] = [
+const PACKED: [(&[u8], &str, &str); 5] = [
     (b"\x1f\x8b", "gzip", "gzip -dc"),
     (b"\x28\xb5\x2f\xfd", "zstd", "zstd -dc"),
     (b"\xfd7zXZ\0", "xz", "xz -dc"),
     (b"BZh", "bzip2", "bzip2 -dc"),
     (b"\x04\x22\x4d\x18", "lz4", "lz4 -dc"),
-    (b"PK\x03\x04", "zip", "unzip -p"),
 ];
+/// The magic number of a zip archive. RKE's has the cluster's state beside the snapshot.
+const ZIP: &[u8] = b"PK\x03\x04";
 /// The magic number of this server's database.
 const NATIVE: &[u8] = b"etcdst";
 /// The magic number in the first page of a bbolt file.
@@ -64,6 +65,8 @@ pub(super) enum Content {
     Encrypted,
     #[error("is a tar archive: extract the snapshot first (`tar -xf FILE`)")]
     Tar,
+    #[error("is a zip archive: extract the snapshot first (`unzip FILE`)")]
+    Zip,
     #[error(
         "is the database of a member, not a snapshot. `etcdutl snapshot restore --skip-hash-check` accepts it; `etcdutl \
          snapshot save --data-dir` also includes the member's WAL"
@@ -118,6 +121,7 @@ fn recognize(head: &[u8], reason: String) -> Content {
     match PACKED.iter().find(|(magic, ..)| head.starts_with(magic)) {
         Some((_, program, unpack)) => Content::Compressed { program, unpack },
         None if head.starts_with(b"age-encryption.org/") => Content::Encrypted,
+        None if head.starts_with(ZIP) => Content::Zip,
         None if has(TAR) => Content::Tar,
         None if head.starts_with(NATIVE) => Content::NativeDatabase,
         None if has(BBOLT) => Content::Damaged { reason },

@@ -298,6 +298,7 @@ fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
     put("text", b"<html>404 not found</html>\n");
     put("other", b"\x7fELF\x02\x01");
     put("cut", &whole[..whole.len() / 2]);
+    put("zip", &[b"PK\x03\x04", &whole[..]].concat());
     put("cut-early", &whole[..30]);
     put("cut-late", &whole[..whole.len() - 3]);
     put("no-checksum", &whole[..whole.len() - 32]);
@@ -312,6 +313,7 @@ fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
             "is compressed with gzip: unpack it first (`gzip -dc FILE >snapshot.db`)",
         ),
         ("xz", "is compressed with xz"),
+        ("zip", "extract the snapshot first (`unzip FILE`)"),
         ("empty", "is empty"),
         ("zeros", "begins with zeros"),
         ("text", "is text, perhaps an error message"),
