@@ -7,7 +7,7 @@ as_archiver="PATH=$tools_path:\$PATH; $with_settings"
 # The certificates of the member under a unit. The user root has the role root.
 as_operator="export PATH=$tools_path:\$PATH ETCDCTL_ENDPOINTS=https://127.0.0.1:2379 ETCDCTL_CACERT=/opt/store/pki/ca.crt
     export ETCDCTL_CERT=/root/pki/client.crt ETCDCTL_KEY=/root/pki/client.key"
-archiver_setup="$tools_path/etcd archiver setup --metrics 2382"
+archiver_setup="$tools_path/etcd archiver setup --metrics 2389"
 
 # require_upstream_etcds COUNT
 require_upstream_etcds() {
@@ -21,7 +21,7 @@ follow_upstream() { follow "m$1" "upstream $2" "1i $(guide "upstream path")"$'\n
 
 # archiver_metric NUMBER NAME: the value of etcd_backup_NAME.
 archiver_metric() {
-    curl -fsS --noproxy '*' --max-time 30 "http://$network.1$1:2382/metrics" | awk -v name="^etcd_backup_$2[{ ]" '$0 ~ name { print $NF }'
+    curl -fsS --noproxy '*' --max-time 30 "http://$network.1$1:2389/metrics" | awk -v name="^etcd_backup_$2[{ ]" '$0 ~ name { print $NF }'
 }
 
 # await_archiver_metric NUMBER NAME VALUE

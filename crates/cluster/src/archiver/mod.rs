@@ -20,12 +20,16 @@ use crate::host::service::{self, StartWait, property, systemctl};
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
 use etcd_archive::{Catalog, PrivateKey, PublicKey};
+use etcd_base::disk::RealDisk;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::ClusterId;
 use etcd_config as config;
 use etcd_pki::files::{self, FileAccess};
+use etcd_storage::wal;
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_tools::backup::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE, WINDOW_VARIABLE};
+use etcd_tools::backup::{
+    ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE, WAL_VARIABLE, WINDOW_VARIABLE,
+};
 use etcd_tools::signals;
 
 const ARCHIVER: &str = "etcd-archiver.service";
@@ -56,6 +60,9 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let login = layout::login(&host.backup_variables()?);
     let member = Box::pin(layout::find(host, options.member, &login)).await?;
     let (cluster_id, origin) = (member.metadata.cluster_id, member.metadata.origin);
+    if let Some(wal_dir) = host.backup_setting(WAL_VARIABLE)? {
+        require_same_cluster(wal_dir.as_ref(), cluster_id)?;
+    }
 
     let mut shown = member.variables;
     shown.extend(
@@ -133,6 +140,25 @@ async fn begin(host: &Host) -> Outcome {
     host.lock(&host.path("/etc/systemd/system"))?;
     let loaded = service::require(&[ARCHIVER, VERIFICATION]).await;
     Ok(loaded.map_err(|error| format!("{error}. The package etcd-tools has it"))?)
+}
+
+/// Fails if the member that is archived so far still runs, in another cluster. A host has one
+/// archiver, so that cluster's archive would end.
+fn require_same_cluster(wal_dir: &Path, cluster_id: ClusterId) -> Outcome {
+    // After a move or a restore, the directory is gone, abandoned or the new member's.
+    if !wal_dir.try_exists()? || !wal::is_in_use(&RealDisk, wal_dir)? {
+        return Ok(());
+    }
+    let archived = wal::metadata(&RealDisk, wal_dir)?.cluster_id;
+    if archived == cluster_id {
+        return Ok(());
+    }
+    Err(format!(
+        "this host already archives another cluster, {archived}, whose member still runs with {}, and a host has only one \
+         archiver. Archive cluster {cluster_id} on another host, or end the first archive with etcd archiver remove",
+        wal_dir.display()
+    )
+    .into())
 }
 
 fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Outcome<Vec<u8>> {
@@ -362,5 +388,30 @@ impl Plan for Removal {
             );
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn only_a_running_member_of_another_cluster_prevents_a_setup() {
+        let directory = tempfile::tempdir().unwrap();
+        let wal_dir = directory.path().join("wal");
+        require_same_cluster(&wal_dir, ClusterId(2)).unwrap();
+        let metadata = wal::Metadata {
+            cluster_id: ClusterId(1),
+            ..wal::Metadata::default()
+        };
+        let options = wal::Options::default();
+        let running = wal::Wal::create(Arc::new(RealDisk), &wal_dir, metadata, options).unwrap();
+        require_same_cluster(&wal_dir, ClusterId(1)).unwrap();
+        let error = require_same_cluster(&wal_dir, ClusterId(2)).unwrap_err();
+        assert!(error.to_string().contains("already archives"), "{error}");
+        drop(running);
+        require_same_cluster(&wal_dir, ClusterId(2)).unwrap();
     }
 }

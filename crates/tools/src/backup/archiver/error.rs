@@ -51,7 +51,7 @@ pub(crate) enum ArchiverError {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is not a port, or an IP address with a port, such as 127.0.0.1:2382")]
+#[error("{0:?} is not a port, or an IP address with a port, such as 127.0.0.1:2389")]
 pub struct InvalidMetricsAddress(pub(super) String);
 
 impl From<ArchiverError> for Failure {
