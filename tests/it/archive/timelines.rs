@@ -74,8 +74,10 @@ fn an_archive_of_format_1_is_restored_and_continued() {
     archiving(&member, directory.path(), || put(&member, "new"));
     has_old_points();
     assert_eq!(histories(&archive).len(), 1);
+    let error = restored(&[], &archive, &["--at=2026-12-25T18:32:49.112Z"]).expect_err("unknown");
+    assert!(error.contains("no archiver was running"), "{error}");
     assert_eq!(
-        keys(&archive, &["--at=2026-12-25T18:32:49.112Z"]),
+        keys(&archive, &["--revision=8"]),
         "a/0 a/2 a/3 b/1 unarchived"
     );
     assert_eq!(keys(&archive, &[]), "a/0 a/2 a/3 b/1 new unarchived");
