@@ -70,6 +70,10 @@ fn only_the_periodic_snapshots_of_a_directory_decide_its_key() {
         .command(env!("CARGO_BIN_EXE_etcdutl"), &retention)
         .output();
     assert!(text(&shown.unwrap()).contains("with a window of 30 days"));
+    let fewer = format!("{retention} --keep-hourly=2 --dry-run");
+    let shown = host.command(env!("CARGO_BIN_EXE_etcdutl"), &fewer).output();
+    let kept = "With 2 hourly, 7 daily and 5 weekly snapshots with a window of 30 days";
+    assert!(text(&shown.unwrap()).contains(kept));
     // As on a host that has joined without --backup-to.
     fs::write(host.path("etc/etcd/backup.conf"), "").unwrap();
     let own_key = host.path("own.key");

@@ -27,7 +27,7 @@ longer setting or default records it again within 5 minutes, which brings no fil
         Flag::duration("window", "keep every change for at most this long"),
         Flag::uint(
             "keep-hourly",
-            "retain at most this many hourly snapshots, and without --window, as many hours of changes",
+            "retain at most this many hourly snapshots, and their changes unless the window is longer",
         ),
         Flag::uint("keep-daily", "retain at most this many daily snapshots"),
         Flag::uint("keep-weekly", "retain at most this many weekly snapshots"),
@@ -70,10 +70,10 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         hours: hours.unwrap_or(policy.hours),
         days: days.unwrap_or(policy.days),
         weeks: weeks.unwrap_or(policy.weeks),
-        window_hours: match hours {
-            _ if flags.is_given("window") => Retention::hours_of(flags.duration("window")),
-            Some(_) => 0,
-            None => policy.window_hours,
+        window_hours: if flags.is_given("window") {
+            Retention::hours_of(flags.duration("window"))
+        } else {
+            policy.window_hours
         },
     };
     if flags.is_given("window") && shorter.window_hours < shorter.hours {
