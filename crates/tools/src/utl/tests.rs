@@ -313,7 +313,10 @@ fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
             "is compressed with gzip: unpack it first (`gzip -dc FILE >snapshot.db`)",
         ),
         ("xz", "is compressed with xz"),
-        ("zip", "extract the snapshot first (`unzip FILE`)"),
+        (
+            "zip",
+            "is a zip archive: extract the snapshot first (`unzip FILE`)",
+        ),
         ("empty", "is empty"),
         ("zeros", "begins with zeros"),
         ("text", "is text, perhaps an error message"),
