@@ -295,7 +295,9 @@ fn a_mixed_load_is_verified_and_restored_in_every_form() {
         );
         assert!(upstream_programs().is_empty() || segments() == before);
 
-        let middle = changes.len() / 2;
+        // A deletion may have left no key to restore.
+        let has_keys = |at: &usize| !model(&changes[..=*at]).is_empty();
+        let middle = (0..changes.len() / 2).rfind(has_keys).unwrap();
         let target = format!("--revision={}", changes[middle].revision);
         let mut earlier = archiver.restore(&[&target]).unwrap();
         earlier.retain(|key, _| key.starts_with('k'));

@@ -104,6 +104,9 @@ scenario_archive_verification() {
     assert_prints m1 'm1 *continuous *s3://bucket/etcd *age ' etcd cluster status
     follow m1 "backup verify"
     assert_sample "backup verify"
+    await_status '"verification_age_seconds": [0-9]'
+    run m1 rm /var/lib/etcd-backup/.verification
+    await_status '"verified": "never"'
     sh_in m1 'cd /etc/systemd/system; mkdir etcd-archive-verify.timer.d
         printf "[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n" >etcd-archive-verify.timer.d/soon.conf
         systemctl daemon-reload; systemctl restart etcd-backup.timer'
