@@ -31,7 +31,7 @@ URL:            %{homepage}
 %endif
 Source0:        %{name}-%{version}.tar.gz
 
-%{!?etcd_binaries:BuildRequires: cargo >= 1.90, gcc}
+%{!?etcd_binaries:BuildRequires: cargo >= 1.100, gcc}
 %if 0%{?fedora} || 0%{?rhel} || 0%{?suse_version}
 BuildRequires:  make
 BuildRequires:  python3
