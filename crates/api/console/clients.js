@@ -1,7 +1,13 @@
 // Who causes the load on this member, and the quotas of prefixes.
-import { html } from './lib/htm-preact.js';
+import { html as untypedHtml } from './lib/htm-preact.js';
 import * as api from './api.js';
 import { Ago, Bar, Copy, Icon, bytes, count, plural, show, shown, span, toBytes, toSpace, useAnswer } from './ui.js';
+
+/**
+ * The library reads the values from `arguments`, which TypeScript does not infer.
+ * @type {(strings: TemplateStringsArray, ...values: unknown[]) => unknown}
+ */
+const html = untypedHtml;
 
 /** The share of a quota from which the page warns, like the alert. */
 const QUOTA_WARNING = .8;
