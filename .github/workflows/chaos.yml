@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Members get their own namespaces and loop devices. The host creates the latter on demand, in its own /dev.
       options: --privileged --init --volume /dev:/dev
     steps:

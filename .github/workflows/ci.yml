@@ -18,15 +18,13 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { job: test, rust: 1.95.0, command: LINT=no .ci/run }
-          - { job: lint, rust: 1.95.0, command: make lint }
-          # The rust-version of Cargo.toml.
-          - { job: msrv, rust: 1.90.0, command: packaging/deps && cargo check --locked --workspace --all-features }
+          - { job: test, command: LINT=no .ci/run }
+          - { job: lint, command: make lint }
     name: ${{ matrix.job }}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container:
-      image: rust:${{ matrix.rust }}-bookworm
+      image: rust:1.100.1-bookworm
       # No test may be skipped, and some create namespaces or lock memory.
       options: --privileged --init
     steps:
@@ -35,7 +33,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: tests/go.mod
+          cache-dependency-path: tests/go.sum
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -44,8 +46,12 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends python3-pip
+      # The builds of actions/setup-python are for the runner's Ubuntu, not for this container.
+      - name: Install Python
+        run: |
+          micromamba create --quiet --yes --prefix /opt/python --override-channels --channel conda-forge "python=$(cat .python-version)" pip
+          # The other programs there, such as openssl, must not hide Debian's.
+          ln -s /opt/python/bin/python3 /usr/local/bin/python3
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.job }}

@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v4
         with:

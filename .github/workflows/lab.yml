@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The machines get their own namespaces, cgroups and loop devices.
       options: --privileged --init --cgroupns=host --volume /dev:/dev
     steps:

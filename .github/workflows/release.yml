@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 180
     environment: release
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests of the release create namespaces.
       options: --privileged --init
     steps:

@@ -27,7 +27,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Some tests create namespaces or install seccomp filters.
       options: --privileged --init
     steps:

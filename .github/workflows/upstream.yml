@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # For the namespaces and loop devices of `make chaos`, as in chaos.yml.
       options: --privileged --init --volume /dev:/dev
     steps:
