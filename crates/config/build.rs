@@ -14,7 +14,7 @@ fn main() {
     );
 }
 
-/// Name and version of the compiler, such as `rustc 1.90.0`, reported in metrics like etcd's.
+/// Name and version of the compiler, such as `rustc 1.100.1`, reported in metrics like etcd's.
 fn compiler() -> String {
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let output = std::process::Command::new(rustc).arg("--version").output();

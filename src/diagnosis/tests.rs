@@ -143,7 +143,7 @@ impl World {
 
     fn cluster_at(&self, member: &Member) -> Option<usize> {
         let host = (0..3).find(|host| member.peer_urls == [url(*host)])?;
-        Some(self.hosts[host].data?.0).filter(|_| !self.is_refused(host))
+        (!self.is_refused(host)).then_some(self.hosts[host].data?.0)
     }
 
     /// Whether a host's member does not start, because it is alone by mistake.

@@ -48,7 +48,10 @@ fn write_filtered_programs(directory: &Path, allowed: &BTreeSet<String>, defines
     let list = directory.join("allowed.h");
     fs::write(&list, String::from_iter(allowed.iter().map(allow))).unwrap();
     let filter = directory.join("filter").display().to_string();
-    let compile = format!("-x c -DALLOWED=\"{}\" -o {filter} -", list.display());
+    let compile = format!(
+        "-std=gnu2x -x c -DALLOWED=\"{}\" -o {filter} -",
+        list.display()
+    );
     let source = format!("{defines}\n{}", include_str!("foreign_units/filter.c"));
     attempt("cc", &compile, source.as_bytes()).unwrap();
     for name in ["etcd", "etcdctl", "etcdutl"] {

@@ -150,7 +150,7 @@ fn cold_reads_delay_only_their_callers() {
     let directory = tempfile::tempdir().unwrap();
     let [gate, library, etcd] = ["gate", "cold.so", "etcd"].map(|it| directory.path().join(it));
     let (gate_text, library) = (gate.display(), library.display());
-    let compile = format!("-shared -fPIC -DGATE=\"{gate_text}\" -x c -o {library} -");
+    let compile = format!("-std=gnu2x -shared -fPIC -DGATE=\"{gate_text}\" -x c -o {library} -");
     attempt("cc", &compile, include_bytes!("scale/cold.c")).unwrap();
     let program = env!("CARGO_BIN_EXE_etcd");
     let script = format!("#!/bin/sh\nLD_PRELOAD={library} exec {program} \"$@\"\n");

@@ -27,8 +27,10 @@ impl LearnerLag {
             self.lacking = self
                 .lacking
                 .make_contiguous()
-                .chunks_exact(2)
-                .map(|it| (it[1].0, it[0].1))
+                .as_chunks()
+                .0
+                .iter()
+                .map(|[first, second]| (second.0, first.1))
                 .collect();
         }
         if self.lacking.back().is_none_or(|it| it.0 < revision) {

@@ -580,9 +580,9 @@ fn faults_that_members_report() {
     with("disk-repaired", &format!("{repair} {}", seconds_now()));
     with("ca-rotation-unfinished", "etcd_tls_client_cas 2");
     seeded(&["registry-stale"], |facts| {
-        for index in 0..2 {
+        for (index, endpoint) in facts.endpoints[..2].iter_mut().enumerate() {
             let text = format!("etcd_tls_registry_version {index}");
-            facts.endpoints[index].metrics = Some(Metrics::new(text));
+            endpoint.metrics = Some(Metrics::new(text));
         }
     });
 }

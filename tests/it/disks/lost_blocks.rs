@@ -24,7 +24,7 @@ impl Programs {
     fn new() -> Self {
         let programs = Self(tempfile::tempdir().unwrap());
         let library = programs.path("unreadable.so").display().to_string();
-        let compile = format!("-shared -fPIC -x c -o {library} -");
+        let compile = format!("-std=gnu2x -shared -fPIC -x c -o {library} -");
         attempt("cc", &compile, include_bytes!("unreadable.c")).unwrap();
         for (name, program) in [("etcd", env!("CARGO_BIN_EXE_etcd")), ("etcdutl", ETCDUTL)] {
             let script = format!("#!/bin/sh\nLD_PRELOAD={library} exec {program} \"$@\"\n");

@@ -47,7 +47,7 @@ impl World {
                 Delivery::Compacted { .. } | Delivery::Damaged { .. }
             )
         };
-        let stream = Some(stream).filter(|_| !moves && !deliveries.iter().any(has_ended));
+        let stream = (!moves && !deliveries.iter().any(has_ended)).then_some(stream);
         self.with(at, |up| {
             if let Some(stream) = stream {
                 stream.progress();

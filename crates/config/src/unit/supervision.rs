@@ -82,6 +82,6 @@ impl Unit {
 
 fn is_go_program(bytes: &[u8]) -> bool {
     // The mark is aligned to 16 bytes.
-    let mut blocks = bytes.chunks_exact(16);
+    let mut blocks = bytes.as_chunks::<16>().0.iter();
     blocks.any(|block| block[0] == 0xff && block[1..].starts_with(GO_BUILD_INFO))
 }

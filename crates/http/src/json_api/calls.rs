@@ -84,9 +84,13 @@ impl Calls {
             let permit = match permit.as_mut().now_or_never() {
                 Some(permit) => permit,
                 // Its client may have given up meanwhile, and sent its next write.
-                None => Some(permit.await)
-                    .filter(|_| !connection.has_input_ended())
-                    .ok_or_else(|| Status::cancelled("context canceled"))?,
+                None => {
+                    let permit = permit.await;
+                    if connection.has_input_ended() {
+                        return Err(Status::cancelled("context canceled"));
+                    }
+                    permit
+                }
             };
             Ok::<_, Status>((messages, permit))
         };

@@ -224,14 +224,14 @@ struct LogFile {
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = open_or_create(path, OpenOptions::new().read(true).append(true).mode(0o600))?;
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         if let Some(offset) = file.metadata()?.len().checked_sub(1) {
             file.read_at(&mut last, offset)?;
         }
         Ok(Self {
             path: path.to_owned(),
             file,
-            is_torn: last != [b'\n'],
+            is_torn: last != *b"\n",
         })
     }
 

@@ -104,7 +104,7 @@ impl Histogram {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         self.counts[bucket].fetch_add(1, Relaxed);
         let add = |sum| Some((f64::from_bits(sum) + value).to_bits());
-        let _ = self.sum.fetch_update(Relaxed, Relaxed, add);
+        let _ = self.sum.try_update(Relaxed, Relaxed, add);
     }
 
     /// Counts a duration in seconds.

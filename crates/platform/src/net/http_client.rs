@@ -344,7 +344,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..u16::MAX {
                 let (stream, _) = listener.accept().await.unwrap();
                 let handler = handler.clone();
                 tokio::spawn(async move { respond(stream, move |it| handler(number, it)).await });

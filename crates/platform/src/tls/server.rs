@@ -256,7 +256,7 @@ impl Server {
     pub async fn follow(self: Arc<Self>) {
         let mut ticks = tokio::time::interval(POLL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for poll in 0_u64.. {
+        for poll in 0..u64::MAX {
             ticks.tick().await;
             let server = self.clone();
             let check = move || {

@@ -42,7 +42,6 @@ use std::time::{Duration, Instant};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
-use redb::StorageBackend;
 
 use super::read_back::ReadBack;
 use super::readahead::Readahead;
@@ -443,8 +442,9 @@ impl BlockFile {
     }
 }
 
-impl StorageBackend for BlockFile {
-    fn len(&self) -> io::Result<u64> {
+/// The operations of redb's storage backend.
+impl BlockFile {
+    pub(super) fn len(&self) -> io::Result<u64> {
         let bytes = self.file.size()?;
         Ok(match bytes {
             0 => 0,
@@ -452,7 +452,7 @@ impl StorageBackend for BlockFile {
         })
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if offset < BLOCK_BYTES as u64 {
             let head = self.head.read();
             let content = head
@@ -504,7 +504,7 @@ impl StorageBackend for BlockFile {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    pub(super) fn set_len(&self, len: u64) -> io::Result<()> {
         // Checksums beyond the end can remain: those blocks are written before they are read again.
         let blocks = (len / BLOCK_BYTES as u64).saturating_sub(1);
         self.write_buffered()?;
@@ -518,7 +518,7 @@ impl StorageBackend for BlockFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    pub(super) fn sync_data(&self) -> io::Result<()> {
         // redb also syncs within a transaction, when the file grows.
         if self.is_committing.swap(false, Ordering::Relaxed) {
             self.buffered.write().forget_written();
@@ -528,7 +528,7 @@ impl StorageBackend for BlockFile {
         self.sync_file()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         if offset == 0 {
             return self.write_head(data);
         }
@@ -699,11 +699,11 @@ fn block_sum(number: u64, block: &[u8]) -> u32 {
 
 fn encode_sums(sums: &[u32; GROUP_BLOCKS]) -> [u8; BLOCK_BYTES] {
     let mut block = [0; BLOCK_BYTES];
-    let sectors = block.chunks_exact_mut(SECTOR_BYTES);
-    for (sector, sums) in sectors.zip(sums.chunks_exact(SECTOR_SUMS)) {
+    let sectors = block.as_chunks_mut::<SECTOR_BYTES>().0.iter_mut();
+    for (sector, sums) in sectors.zip(sums.as_chunks::<SECTOR_SUMS>().0) {
         let (body, own) = sector.split_at_mut(SECTOR_BYTES - 4);
-        for (position, sum) in body.chunks_exact_mut(4).zip(sums) {
-            position.copy_from_slice(&sum.to_le_bytes());
+        for (position, sum) in body.as_chunks_mut().0.iter_mut().zip(sums) {
+            *position = sum.to_le_bytes();
         }
         own.copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
     }
@@ -714,8 +714,9 @@ fn encode_sums(sums: &[u32; GROUP_BLOCKS]) -> [u8; BLOCK_BYTES] {
 /// written.
 fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, usize> {
     let mut sums = Box::new([0; GROUP_BLOCKS]);
-    let places = sums.chunks_exact_mut(SECTOR_SUMS);
-    for (index, (sector, places)) in block.chunks_exact(SECTOR_BYTES).zip(places).enumerate() {
+    let places = sums.as_chunks_mut::<SECTOR_SUMS>().0;
+    let sectors = block.as_chunks::<SECTOR_BYTES>().0.iter();
+    for (index, (sector, places)) in sectors.zip(places).enumerate() {
         if sector.iter().all(|byte| *byte == 0) {
             continue;
         }
@@ -723,8 +724,8 @@ fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, us
         if crc32c::crc32c(body).to_le_bytes() != own {
             return Err(index);
         }
-        for (position, sum) in places.iter_mut().zip(body.chunks_exact(4)) {
-            *position = u32::from_le_bytes([sum[0], sum[1], sum[2], sum[3]]);
+        for (position, sum) in places.iter_mut().zip(body.as_chunks().0) {
+            *position = u32::from_le_bytes(*sum);
         }
     }
     Ok(sums)

@@ -345,7 +345,7 @@ fn remove_run(
         [first, .., last] => (revision_key(*first), revision_key(*last)),
     };
     let (mut rest, mut bytes) = (run.iter().peekable(), 0);
-    table.retain_in::<&RevisionKey, _>(&first..=&last, |key, value| {
+    table.retain_in(&first..=&last, |key, value| {
         let revision = revision_of(key);
         while rest.next_if(|it| **it < revision).is_some() {}
         let is_removed = rest.next_if_eq(&&revision).is_some();

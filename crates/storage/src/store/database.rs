@@ -7,14 +7,16 @@
 //! The first failure is kept and returned by every later call, because memory and disk may differ
 //! after it. A corrupt record is not such a failure.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
-use redb::{ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
+use redb::{
+    BackendError, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
+    WriteTransaction,
+};
 
 use super::blocks::{BlockFile, Traffic};
 use super::corruption::RepairEpoch;
@@ -323,24 +325,24 @@ impl Drop for Database {
 struct SharedFile(Arc<BlockFile>);
 
 impl StorageBackend for SharedFile {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync_data()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write(offset, data)?)
     }
 }
 

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use redb::ReadableTable;
+
 use super::database::Database;
 use super::loaded::BucketTable;
 use super::revisions::{Revisions, corrupt_record, record_of_row, row_of};

@@ -174,7 +174,7 @@ pub(super) fn bucket_rows(
     database: &Database,
     table: &BucketTable,
 ) -> Result<Vec<BucketRow>, StoreError> {
-    let entries = database.check(|| Ok(table.range::<&[u8]>(..)?))?;
+    let entries = database.check(|| Ok(table.range(..)?))?;
     let mut rows = Vec::new();
     for entry in entries {
         let (key, value) = database.check(|| Ok(entry?))?;

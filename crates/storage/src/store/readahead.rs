@@ -51,7 +51,7 @@ impl Readahead {
     /// Counts lookups of records, before they are made.
     pub(super) fn looking_up(&self, count: usize) {
         let reduced = |left: usize| (left > 0).then(|| left.saturating_sub(count));
-        let _ = (self.lookups_left).fetch_update(Ordering::Relaxed, Ordering::Relaxed, reduced);
+        let _ = (self.lookups_left).try_update(Ordering::Relaxed, Ordering::Relaxed, reduced);
     }
 
     /// Records an intact page that was read from the file.

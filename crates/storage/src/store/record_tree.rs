@@ -210,7 +210,7 @@ fn runs(leaves: &[Page], is_scan: bool) -> impl Iterator<Item = (Range<u64>, &[P
 
 /// Reads a branch or the catalog, which are never large.
 fn read_page(file: &BlockFile, page: Page) -> Option<Bytes> {
-    let blocks = Some(page.first..page.first + page.blocks).filter(|_| !is_large(&page))?;
+    let blocks = (!is_large(&page)).then_some(page.first..page.first + page.blocks)?;
     let mut content = vec![0; bytes_of(&blocks)];
     file.read_intact(page.first, &mut content)?;
     Some(content.into())

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use redb::{ReadOnlyTable, ReadTransaction};
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::corruption::RepairEpoch;
 use super::database::Database;
@@ -61,12 +61,8 @@ impl Revisions {
         from: RevisionKey,
         visit: &mut dyn FnMut(StoredRevision<'_>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        let (rows, mut records) = database.check(|| {
-            Ok((
-                self.rows.range::<&RevisionKey>(&from..)?,
-                self.records.range::<&RevisionKey>(&from..)?,
-            ))
-        })?;
+        let (rows, mut records) =
+            database.check(|| Ok((self.rows.range(&from..)?, self.records.range(&from..)?)))?;
         let mut next = database.check(|| Ok(records.next().transpose()?))?;
         let mut restored = Vec::new();
         for row in rows {
@@ -125,7 +121,7 @@ pub(super) fn scan_rows(
         return Ok(());
     }
     let (from, below) = (revision_key(from), revision_key(Revision::new(below, 0)));
-    for entry in database.check(|| Ok(rows.range::<&RevisionKey>(&from..&below)?))? {
+    for entry in database.check(|| Ok(rows.range(&from..&below)?))? {
         let (key, row) = database.check(|| Ok(entry?))?;
         if !visit(row_of(database, revision_of(key.value()), row.value())?) {
             break;

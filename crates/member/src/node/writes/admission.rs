@@ -108,7 +108,7 @@ impl Admission {
                 .filter(|sum| work <= CHEAP_WORK_MAX && *sum <= UNQUEUED_BUDGET)
         };
         self.unqueued_cost
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .ok()?;
         Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
     }

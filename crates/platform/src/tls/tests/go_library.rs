@@ -21,6 +21,8 @@ use super::super::fuzz::verify_chain;
 use super::super::verify::{Allowed, ClientVerifier, NamedVerifier, ServerVerifier};
 use super::*;
 
+/// What etcd 3.7.5 is built with. Go downloads it.
+const TOOLCHAIN: &str = "go1.26.8";
 const QUICK_SEEDS: u64 = 3000;
 /// Chains that also go through the fuzz target, whose assertions must hold for them.
 const FUZZED_ONE_IN: u64 = 29;
@@ -160,23 +162,27 @@ fn run(command: &mut Command) {
 /// `None` without Go, which is reported.
 fn build_generator() -> Option<PathBuf> {
     let tests = repository().join("tests");
-    if !Command::new(tests.join("has-go"))
-        .status()
-        .unwrap()
-        .success()
+    let go = || {
+        let mut go = Command::new("go");
+        go.current_dir(tests.join("x509"));
+        go.env("GOTOOLCHAIN", TOOLCHAIN).env("CGO_ENABLED", "0");
+        go
+    };
+    if !go()
+        .arg("version")
+        .output()
+        .is_ok_and(|it| it.status.success())
     {
         run(Command::new(tests.join("skip")).args([
             "certificate chains compared with Go's library",
-            "install micromamba, or Go 1.26 or newer",
+            "install micromamba, or Go 1.27 or newer, with a network",
         ]));
         return None;
     }
     let program = std::env::current_exe()
         .unwrap()
         .with_file_name("x509-chains");
-    let mut go = Command::new("go");
-    go.current_dir(tests.join("x509")).env("CGO_ENABLED", "0");
-    run(go.args(["build", "-buildvcs=false", "-o"]).arg(&program));
+    run(go().args(["build", "-buildvcs=false", "-o"]).arg(&program));
     Some(program)
 }
 

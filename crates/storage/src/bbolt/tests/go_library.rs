@@ -37,7 +37,7 @@ fn build_checker() -> Option<PathBuf> {
     if !has_go.unwrap().success() {
         let reason = [
             "bbolt files with the Go library",
-            "install micromamba, or Go 1.26 or newer, with a network",
+            "install micromamba, or Go 1.27 or newer, with a network",
         ];
         run(Command::new(tests.join("skip")).args(reason), "skip");
         return None;
