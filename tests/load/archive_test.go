@@ -380,6 +380,7 @@ func TestArchiveInObjectStore(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(data, "bucket"), 0o700))
 	a := &archive{t: t, place: "s3://bucket/etcd", variables: []string{
 		"AWS_ENDPOINT_URL=http://" + address, "AWS_ACCESS_KEY_ID=archiver", "AWS_SECRET_ACCESS_KEY=correct-horse-battery",
+		"ETCD_BACKUP_ALLOW_UNENCRYPTED=true",
 	}}
 	var store *launch.Process
 	a.comeBack = func() {

@@ -25,6 +25,11 @@ pub enum MixedEncryption {
     HasCiphertext { example: String },
 }
 
+/// An archive would be started without encryption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("whoever can read an unencrypted archive in an object store can read all keys and values")]
+pub struct NewPlaintext;
+
 /// The files of an archive.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
@@ -170,6 +175,11 @@ impl Catalog {
             Some(example) if is_encrypting => Err(MixedEncryption::HasPlaintext { example }),
             Some(example) => Err(MixedEncryption::HasCiphertext { example }),
         }
+    }
+
+    /// Fails unless the location is in use, so that somebody has decided about its encryption.
+    pub fn check_plaintext_continues(&self) -> Result<(), NewPlaintext> {
+        self.files().next().map(drop).ok_or(NewPlaintext)
     }
 
     /// What shows that the history went on after the end of a timeline, as in a partial copy.

@@ -29,6 +29,7 @@ mod compression;
 mod confirmation;
 mod coverage;
 mod encryption;
+mod expiry;
 mod file_error;
 mod fork;
 mod full_verification;
@@ -39,6 +40,7 @@ mod known_times;
 mod local_file;
 mod log_file;
 mod name;
+mod overview;
 mod policy;
 mod position;
 mod reader;
@@ -49,6 +51,7 @@ mod replay;
 mod retention;
 mod retention_record;
 mod selection;
+mod server_kind;
 mod snapshot;
 pub mod storage;
 #[cfg(test)]
@@ -60,7 +63,7 @@ pub use archiver::{
     Archiver, ArchiverEvent, Downloaded, Entries, Environment, MemberError, Source, Spool,
     UnusableWal, UpstreamMember, check_wal,
 };
-pub use catalog::{Catalog, MixedEncryption};
+pub use catalog::{Catalog, MixedEncryption, NewPlaintext};
 pub use clock::{TimeBounds, at_millisecond, local};
 pub use compression::{DecompressionError, decompress_file, is_compressed};
 pub use coverage::Coverage;
@@ -79,6 +82,7 @@ pub use log_file::pack;
 #[cfg(any(test, feature = "test-support"))]
 pub use name::LogName;
 pub use name::{Name, SnapshotName, TimelineId};
+pub use overview::{Overview, WindowGap};
 pub use policy::{RetentionSettings, describe, loss, policy_of};
 pub use reader::{LogReadResult, read};
 pub use recovery::{Archive, Recovered, Replayed};

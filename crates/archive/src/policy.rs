@@ -11,6 +11,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use super::catalog::Catalog;
 use super::name::{Name, TimelineId};
 use super::retention_record::{Retention, RetentionRecord, plain_name};
+use super::storage::{Storage, StorageError};
 
 /// The owner of the retention that an archive had before it had records.
 pub(super) const INHERITED: &str = "earlier.release";
@@ -63,6 +64,12 @@ impl RetentionSettings {
             }
             .simplified(),
         }
+    }
+}
+
+impl RetentionRecord {
+    pub async fn write(&self, storage: &dyn Storage) -> Result<(), StorageError> {
+        storage.put(&self.to_string(), bytes::Bytes::new()).await
     }
 }
 

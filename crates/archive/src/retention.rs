@@ -4,9 +4,9 @@
 //! its latest snapshot, its latest one in each retained hour, day and week, and the files needed to
 //! restore any point within the retained hours. A longer window keeps the log, and a snapshot for
 //! each day. Periods without a file do not count, so nothing is deleted merely because time has
-//! passed.
+//! passed. A timeline that a restore has left behind expires as a whole (`expiry.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
-use super::name::{Name, SnapshotName, TimelineId};
+use super::expiry::expired_files;
+use super::name::{LinkName, Name, SnapshotName, TimelineId};
 pub use super::retention_record::Retention;
 use super::timeline::{Timeline, is_from_future};
 use etcd_base::fault::{Fault, is_planted};
@@ -142,6 +143,19 @@ impl Retention {
         })
     }
 
+    /// Whether all periods that it retains lie after `end`, given the times of the snapshots and
+    /// the hours with a log file.
+    fn is_used_up(&self, end: Timestamp, times: &[Timestamp], logged: &BTreeSet<i64>) -> bool {
+        let counts = [self.hours, self.days, self.weeks];
+        let mut periods = self.periods(times).into_iter().zip(counts);
+        let later_hours = logged.range(hour(end) + 1..).count();
+        times.iter().any(|time| *time > end)
+            && (self.window_hours <= self.hours || later_hours > self.window_hours)
+            && periods.all(|((period, numbers), count)| {
+                numbers.len() == count && numbers.iter().all(|it| *it > period(end))
+            })
+    }
+
     /// The indexes of the retained snapshots, given their times in ascending order.
     pub fn retained(&self, times: &[Timestamp]) -> BTreeSet<usize> {
         let mut retained = BTreeSet::new();
@@ -174,7 +188,8 @@ impl Retention {
         lineage.retain(|it| !it.snapshots.is_empty() || it.id != own && has_no_snapshot(it.id));
         let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
         let times = snapshots.filter(|it| !it.is_kept).map(|it| it.time);
-        let retained = self.periods(&times.collect::<Vec<_>>());
+        let times = Vec::from_iter(times);
+        let retained = self.periods(&times);
         let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
         let hours: BTreeSet<_> = snapshots.clone().map(|it| hour(it.time)).collect();
         let oldest = hours.into_iter().rev().take(self.hours).min();
@@ -247,7 +262,29 @@ impl Retention {
             let files = files.filter(|name| !is_needed(name)).chain(corrupt);
             obsolete.extend(files.map(|name| name.to_string()));
         }
+        let logged = logged_hours(&lineage, now);
+        let has_expired = |it: &Timeline| {
+            it.ends()
+                .is_some_and(|end| self.is_used_up(end, &times, &logged))
+        };
+        let expired = expired_files(catalog, own, has_expired);
+        obsolete.extend(expired.iter().map(Name::to_string));
+        let mut listed = HashSet::new();
+        obsolete.retain(|name| listed.insert(name.clone()));
         obsolete
+    }
+}
+
+impl Timeline {
+    /// The timelines that it links to, and that had ended by then. One that continued is another
+    /// cluster's, such as the original of a restored copy.
+    pub(super) fn ended_predecessors<'a>(
+        &self,
+        catalog: &'a Catalog,
+    ) -> impl Iterator<Item = (&LinkName, &'a Self)> {
+        let linked = self.links.iter();
+        let linked = linked.filter_map(|link| Some((link, catalog.timeline(link.to)?)));
+        linked.filter(|(link, earlier)| earlier.followed_until() <= Some(link.time))
     }
 }
 
@@ -290,15 +327,9 @@ fn lineage(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
     let mut next = 0;
     while let Some(&later) = lineage.get(next) {
         next += 1;
-        for link in &later.links {
-            let Some(earlier) = catalog.timeline(link.to) else {
-                continue;
-            };
-            // A timeline that continued is another cluster's, such as the original of a restored
-            // copy.
-            let has_ended = earlier.followed_until() <= Some(link.time);
+        for (_, earlier) in later.ended_predecessors(catalog) {
             let is_new = lineage.iter().all(|it| it.id != earlier.id);
-            if earlier.id.cluster_id == own.cluster_id && has_ended && is_new {
+            if earlier.id.cluster_id == own.cluster_id && is_new {
                 lineage.push(earlier);
             }
         }

@@ -5,8 +5,6 @@
 
 use std::fmt;
 
-use super::storage::{Storage, StorageError};
-
 const HOST_NAME_CHARS_MAX: usize = 40;
 
 /// Number of hours, days and weeks of which something is kept.
@@ -68,10 +66,6 @@ impl RetentionRecord {
         let [own, other] =
             [&*self.owner, owner].map(|it| it.rsplit_once('.').map(|(host, _)| host));
         own.is_some() && own == other
-    }
-
-    pub async fn write(&self, storage: &dyn Storage) -> Result<(), StorageError> {
-        storage.put(&self.to_string(), bytes::Bytes::new()).await
     }
 }
 

@@ -348,6 +348,15 @@ impl Timeline {
         windows
     }
 
+    /// What a restore accepts.
+    pub fn offered(&self) -> Vec<RecoveryWindow> {
+        if self.is_mixed() {
+            Vec::new()
+        } else {
+            self.windows()
+        }
+    }
+
     fn stretch_from(
         &self,
         first: SnapshotName,

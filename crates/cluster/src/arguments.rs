@@ -151,6 +151,9 @@ pub(super) enum ArchiverCommand {
     /// Start etcd-archiver.service for the member on this host, and verify its first snapshot.
     /// Repeat it to change the settings
     Setup(Box<ArchiverSetup>),
+    /// Show the archive's window, its gaps and the last verification. Fail if the archive is stale,
+    /// or that verification has failed
+    Status,
     /// Stop and disable etcd-archiver.service. The archive and its keys remain
     Remove,
 }
@@ -163,6 +166,9 @@ pub(super) struct ArchiverSetup {
     /// Encrypt the archive, with this public age key as a recovery key; can be repeated
     #[arg(long, value_name = "KEY")]
     pub(super) backup_recipient: Vec<String>,
+    /// Start an archive in an object store without encryption, so that its readers see all data
+    #[arg(long, conflicts_with = "backup_recipient")]
+    pub(super) allow_unencrypted: bool,
     /// Keep every change for this long, such as 30d [default: 4d in a new archive]
     #[arg(long, value_name = "DURATION", value_parser = window)]
     pub(super) backup_window: Option<String>,
@@ -186,8 +192,8 @@ pub(super) struct MemberLayout {
     /// read
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) data_dir: Option<PathBuf>,
-    /// Its WAL directory instead, if that is not in the data directory
-    #[arg(long, value_name = "DIRECTORY", conflicts_with = "data_dir")]
+    /// Its WAL directory, if that is not in the data directory
+    #[arg(long, value_name = "DIRECTORY")]
     pub(super) wal_dir: Option<PathBuf>,
     /// A client URL of that member
     #[arg(long, value_name = "URL")]
@@ -343,6 +349,9 @@ pub(super) struct Init {
     /// Encrypt the archive, with this public age key as a recovery key; can be repeated
     #[arg(long, value_name = "KEY", requires = "backup_to")]
     pub(super) backup_recipient: Vec<String>,
+    /// Start an archive in an object store without encryption, so that its readers see all data
+    #[arg(long, requires = "backup_to", conflicts_with = "backup_recipient")]
+    pub(super) allow_unencrypted: bool,
     /// Keep every change for this long, such as 30d [default: 4d in a new archive]
     #[arg(long, value_name = "DURATION", value_parser = window, requires = "backup_to")]
     pub(super) backup_window: Option<String>,
@@ -377,6 +386,9 @@ pub(super) struct Join {
     /// Archive continuously from this host too, to a directory or an s3://, gs:// or az:// URL
     #[arg(long, value_name = "LOCATION")]
     pub(super) backup_to: Option<String>,
+    /// Start an archive in an object store without encryption, so that its readers see all data
+    #[arg(long, requires = "backup_to")]
+    pub(super) allow_unencrypted: bool,
     #[command(flatten)]
     restart: RestartOption,
 }

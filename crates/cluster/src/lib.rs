@@ -115,6 +115,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
         },
         Command::Archiver { command, .. } => match command {
             ArchiverCommand::Setup(options) => execute(host, archiver::plan_setup(host, *options)),
+            ArchiverCommand::Status => Box::pin(archiver::status::run(host)),
             ArchiverCommand::Remove => execute(host, archiver::plan_removal(host)),
         },
         Command::Package { command, .. } => Box::pin(package::run(host, command)),

@@ -10,7 +10,7 @@ use etcd_core::backups::BackupTable;
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Severity, Subject, shell_word};
 
 /// Limits for the age of a recovery point, as in `packaging/monitoring/etcd.rules.yml`.
-const CONTINUOUS_MILLISECONDS_MAX: u64 = 2 * 60 * 1000;
+pub const CONTINUOUS_MILLISECONDS_MAX: u64 = 2 * 60 * 1000;
 const SNAPSHOT_MILLISECONDS_MAX: u64 = 2 * 3600 * 1000;
 /// The timer verifies daily.
 const VERIFICATION_MILLISECONDS_MAX: u64 = 3 * 24 * 3600 * 1000;

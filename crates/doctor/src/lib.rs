@@ -25,6 +25,7 @@ mod tenants;
 mod upkeep;
 mod witness;
 
+pub use backups::CONTINUOUS_MILLISECONDS_MAX;
 pub use certificate::Certificate;
 pub use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};
 pub use peers::peers_to_probe;

@@ -169,7 +169,7 @@ impl ReaderKeys {
 
     /// This host's default keys, if they can be read. With them, a listing also compares the files
     /// of several archivers.
-    pub(crate) fn for_listing(variables: &[(String, String)]) -> Self {
+    pub fn for_listing(variables: &[(String, String)]) -> Self {
         let keys = Self::new(&[], true, variables).ok();
         keys.filter(|it| it.keyring.is_ok()).unwrap_or_default()
     }

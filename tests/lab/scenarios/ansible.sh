@@ -56,6 +56,7 @@ write_inventory() {
       - {name: patroni, kind: json, prefixes: [/service/], password: PATRONI-SECRET${password_suffix:-}, hosts: [m1], owner: nobody}
     etcd_backup:
       location: s3://bucket/etcd
+      allow_unencrypted: true
       credentials: {AWS_ACCESS_KEY_ID: KEY-ID, AWS_SECRET_ACCESS_KEY: SECRET-KEY, AWS_REGION: lab,
         AWS_ALLOW_HTTP: true, AWS_ENDPOINT_URL: "http://$network.1:9000"}
 END

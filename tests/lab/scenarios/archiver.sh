@@ -66,6 +66,7 @@ archiver_state() {
 
 assert_archiver_off() {
     assert_eq "$(property ActiveState etcd-archiver) $(property ActiveState etcd-archiver-verify.timer)" "inactive inactive" "the units $1"
+    until_in m1 '! systemctl is-active etcd-archiver-reader' || fail "the reader runs $1"
     assert_eq "$(run m1 find /etc/systemd/system -name 'etcd-archiver*')" "" "enabled units $1"
 }
 
@@ -134,7 +135,10 @@ refuse_locations() {
     local settings
     start_store
     assert_location_refused s3://bukcet/etcd bukcet
+    assert_location_refused s3://bucket/etcd --allow-unencrypted
     assert_location_refused /opt/archive /srv/
+    sh_in m1 'mkdir -m 0700 /srv/closed'
+    assert_location_refused /srv/closed/archive 'chmod o+x'
     # Only root can write there.
     sh_in m1 'mkdir /srv/taken; touch /srv/taken/file'
     assert_location_refused /srv/taken 'Permission denied'
@@ -152,9 +156,9 @@ assert_archiver_confined() {
         printf "%s\n" [Service] ExecReload= ExecReload=/usr/local/bin/probe >/run/systemd/system/etcd-archiver.service.d/probe.conf
         install /dev/stdin /usr/local/bin/probe' <<'PROBE'
 #!/bin/sh
-wal=$(ls "$ETCD_BACKUP_WAL_DIR"/*.wal | head -n 1)
+wal=$ETCD_BACKUP_WAL_DIR/0000000000000000-0000000000000000.wal
 {
-    for file in "$wal" /etc/shadow /etc/kubernetes/admin.conf /etc/kubernetes/pki/ca.key /etc/kubernetes/pki/etcd/ca.key /root/pki/ca.key; do
+    for file in "$wal" "$ETCDCTL_KEY" /etc/shadow /etc/kubernetes/admin.conf /etc/kubernetes/pki/ca.key /etc/kubernetes/pki/etcd/ca.key /root/pki/ca.key; do
         [ "$(head -c 1 "$file" | wc -c)" = 0 ] || echo "reads $file" | sed "s|$wal|WAL|"
     done
     for file in "$wal" "$ETCD_BACKUP_WAL_DIR/new" /etc/etcd/backup.conf; do
@@ -163,8 +167,26 @@ wal=$(ls "$ETCD_BACKUP_WAL_DIR"/*.wal | head -n 1)
 } >"$RUNTIME_DIRECTORY/probe" 2>/dev/null
 PROBE
     quietly m1 'systemctl daemon-reload; systemctl restart etcd-archiver; systemctl reload etcd-archiver' 120
-    assert_eq "$(run m1 cat /run/etcd-archiver/probe)" "reads WAL" "the archiver's access"
+    assert_eq "$(run m1 cat /run/etcd-archiver/probe)" "" "the archiver's access"
     quietly m1 'rm -r /etc/kubernetes /run/systemd/system/etcd-archiver.service.d; systemctl daemon-reload'
+}
+
+lose_location() {
+    local status="$tools_path/etcd archiver status"
+    follow_upstream 1 status
+    grep -q 'last verification: .*, passed' "$work/guide.log" || fail "the status is: $(<"$work/guide.log")"
+    quietly m1 'mv /srv/archive /srv/unmounted; systemctl restart etcd-archiver'
+    operator 'etcdctl put queued 1'
+    until_in m1 'systemctl show -P StatusText etcd-archiver | grep vanished' 120 || fail "the status is: $(property StatusText etcd-archiver)"
+    quietly m1 "if $status || $archiver_setup --backup-to /srv/archive; then exit 1; fi; test ! -e /srv/archive" 120
+    quietly m1 'mv -T /srv/unmounted /srv/archive'
+    await_archived 1
+    quietly m1 "$status && $as_archiver; etcdutl log --key=queued | grep queued" 120
+}
+
+save_kept_snapshot() {
+    follow_upstream 1 snapshot
+    until_in m1 'journalctl -u etcd-archiver | grep "saved .*-kept"' 120 || fail "no kept snapshot is saved"
 }
 
 move_data_directory() {
@@ -189,9 +211,10 @@ assert_token_not_archived() {
     operator 'etcdctl user add root:secret-password; etcdctl user grant-role root root; etcdctl auth enable'
     await_archiver_metric 1 failing_archivers 1
     note "$(property StatusText etcd-archiver)"
-    # The sandbox hides /root.
-    quietly m1 "install -m 0600 -t /opt/store/pki /root/pki/client.{crt,key}
-        $archiver_setup --backup-to /srv/archive --cert /opt/store/pki/client.crt --key /opt/store/pki/client.key" 300
+    ! sh_in m1 "cp /root/pki/client.{crt,key} /tmp; $archiver_setup --dry-run --backup-to /srv/archive --cert /tmp/client.crt --key /tmp/client.key" &>"$work/output" ||
+        fail "the dry run accepts a key that the service cannot see"
+    grep -q hidden "$work/output" || fail "the dry run says: $(<"$work/output")"
+    quietly m1 "$archiver_setup --backup-to /srv/archive --cert /root/pki/client.crt --key /root/pki/client.key" 300
     operator 'etcdctl --user root:secret-password put logged-in 1'
     token=$(sh_in m1 'grep -aohP "\x04root\x1a\x10\K[A-Za-z]{16}" /opt/store/moved/member/wal/*.wal' |
         sed -n 1p)
@@ -245,6 +268,8 @@ scenario_upstream_archiver() {
     timeline=$(archive_timelines)
     refuse_locations
     assert_archiver_confined
+    lose_location
+    save_kept_snapshot
 
     quietly m1 'systemctl preset-all'
     reboot_m1
@@ -293,6 +318,8 @@ set_up_node_archivers() {
         follow_upstream $number setup "$values"
     done
     for number in 1 2 3; do await_archived $number; done
+    follow_upstream 1 status
+    assert_sample "upstream status"
     assert_eq "$(archive_timelines | wc -w)" 1 "timelines of three archivers"
 }
 

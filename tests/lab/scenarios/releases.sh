@@ -12,12 +12,12 @@ installation() {
 require_old_packages() { [[ -n $old ]] || fail "set OLD_PACKAGES to the packages of 0.3.0"; }
 
 # create_archiving_cluster INSTALLATION NUMBER…: m1 and those hosts, with TLS, authentication and an archiver on each.
-# The commands are those that 0.3.0 has too.
+# The commands also suit 0.3.0.
 create_archiving_cluster() {
     local number token
     quietly m1 "$1"
     start_store
-    quietly m1 "$store_variables etcd cluster init --backup-to s3://bucket/etcd" 300
+    quietly m1 "$store_variables etcd cluster init --backup-to s3://bucket/etcd \$(etcd cluster init --help | grep -om1 -e --allow-unencrypted)" 300
     token=$(grep -o 'etcd1-[A-Za-z0-9_-]*' "$work/output")
     for number in "${@:2}"; do
         boot "m$number" "$number"

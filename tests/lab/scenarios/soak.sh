@@ -180,7 +180,7 @@ soak_assert_restore() {
     for number in 2 3 4 5; do
         until_in m$number "$dump >/srv/dump" || fail "m$number does not reach revision $revision"
     done
-    until_in m2 "($with_settings; etcdutl snapshot restore --from=\$ETCD_BACKUP_TO --revision=$revision --disable-auth \
+    until_in m2 "($with_settings; etcdutl snapshot restore --from=\$ETCD_BACKUP_TO --revision=$revision --bump-revision=0 --disable-auth \
         --data-dir=/srv/restored &>/srv/restore.log)" 600 || fail "no restore: $(run m2 tail -n 3 /srv/restore.log)"
     quietly m2 "systemd-run -q -p Type=notify etcd --data-dir=/srv/restored --listen-peer-urls=http://127.0.0.1:12380 \
         --listen-client-urls=$restored --advertise-client-urls=$restored"

@@ -171,7 +171,7 @@ impl Collector {
         let position = self.tip.position.keyed(self.tip.digest_key);
         Tip {
             position,
-            barrier: Some(self.last_barrier).filter(|_| self.unobserved_index <= position.index),
+            barrier: (self.unobserved_index <= position.index).then_some(self.last_barrier),
             ..self.tip
         }
     }

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use tokio::time::Instant;
 
 use super::error::MemberError;
+use crate::catalog::NewPlaintext;
 use crate::name::SnapshotName;
 use etcd_base::disk::{Disk, DiskCapacity};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, ReportRequest};
@@ -89,6 +90,8 @@ pub enum ArchiverEvent<'a> {
     Status(Option<&'a str>),
     /// A whole attempt has failed: at every endpoint, or to save a snapshot.
     AttemptFailed(&'a str),
+    /// No retry will succeed with these settings.
+    Refused(NewPlaintext),
     /// Worth a line in the log.
     Notice(&'a str),
     /// Data that will be missing in the archive.

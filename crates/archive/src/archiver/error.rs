@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::catalog::MixedEncryption;
+use crate::catalog::{MixedEncryption, NewPlaintext};
 use crate::file_error::FileError;
 use crate::headroom::NoHeadroom;
 use crate::key_id::KeyId;
@@ -25,6 +25,8 @@ pub(super) enum ArchiverError {
     File(#[from] FileError),
     #[error(transparent)]
     MixedEncryption(#[from] MixedEncryption),
+    #[error(transparent)]
+    NewPlaintext(#[from] NewPlaintext),
     #[error(transparent)]
     NoHeadroom(#[from] NoHeadroom),
     #[error(transparent)]

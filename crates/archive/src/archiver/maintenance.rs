@@ -233,7 +233,7 @@ impl<'a> Maintenance<'a> {
             return Ok(None);
         }
         // Once the clocks agree, a snapshot that they dated wrongly does not count.
-        let now = Some(context.environment.now()).filter(|_| !health.is_failing(Activity::Clocks));
+        let now = (!health.is_failing(Activity::Clocks)).then(|| context.environment.now());
         let base = timeline.and_then(|timeline| {
             let leads_on = |snapshot: &&SnapshotName| timeline.reach(snapshot) >= sent_index;
             let latest = timeline.snapshots.last().filter(leads_on)?;

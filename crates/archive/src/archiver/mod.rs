@@ -69,6 +69,8 @@ pub struct Archiver {
     /// `None`: nothing is deleted.
     pub retention: Option<RetentionSettings>,
     pub encryption: Option<Encryption>,
+    /// Whether it may start an archive without encryption. It continues one in any case.
+    pub allows_plaintext: bool,
     pub compresses_snapshots: bool,
 }
 
@@ -86,6 +88,7 @@ impl Archiver {
             self.store.clone(),
             self.spool,
             self.encryption.clone(),
+            self.allows_plaintext,
             environment.clone(),
             health.clone(),
         );

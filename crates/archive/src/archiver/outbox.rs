@@ -76,6 +76,8 @@ pub(super) struct Outbox {
     store: Arc<dyn Storage>,
     spool: Spool,
     encryption: Option<Encryption>,
+    /// Whether unencrypted files may be sent to a location that has none.
+    allows_plaintext: Cell<bool>,
     /// Whether the last listing showed that sending would mix encrypted and unencrypted files;
     /// `None`: there was none.
     is_location_mixed: Cell<Option<bool>>,
@@ -95,6 +97,7 @@ impl Outbox {
         store: Arc<dyn Storage>,
         spool: Spool,
         encryption: Option<Encryption>,
+        allows_plaintext: bool,
         environment: Rc<dyn Environment>,
         health: Rc<Health>,
     ) -> Result<Self, StorageError> {
@@ -135,6 +138,7 @@ impl Outbox {
             store,
             spool,
             encryption,
+            allows_plaintext: Cell::new(allows_plaintext),
             is_location_mixed: Cell::new(None),
             environment,
             health,
@@ -146,17 +150,15 @@ impl Outbox {
         })
     }
 
-    /// Lists the store, and fails if this archiver must not write to it. A missing directory counts
-    /// as empty.
+    /// Lists the store, and fails if this archiver must not write to it.
     pub(super) async fn list(&self) -> Result<Catalog, ArchiverError> {
-        let files = match self.store.list().await {
-            Err(StorageError::Missing(_)) => {
-                self.store.prepare().await?;
-                Vec::new()
-            }
-            listed => listed?,
-        };
-        let catalog = Catalog::new(files);
+        self.store.require_location().await?;
+        let catalog = Catalog::new(self.store.list().await?);
+        if self.encryption.is_none() && !self.allows_plaintext.get() {
+            let checked = catalog.check_plaintext_continues();
+            checked.inspect_err(|it| self.environment.notify(ArchiverEvent::Refused(*it)))?;
+            self.allows_plaintext.set(true);
+        }
         let checked = catalog.check_writer(self.encryption.is_some());
         self.is_location_mixed.set(Some(checked.is_err()));
         checked?;
@@ -305,6 +307,8 @@ impl Outbox {
             let Some((name, content)) = next else {
                 return Ok(());
             };
+            // An operator may have deleted the queue to free its space.
+            self.spool.storage.create().await?;
             let free_bytes = (self.spool.free_bytes)().map_err(ArchiverError::SpoolDisk)?;
             if queued + content.len() as u64 > QUEUED_BYTES_MAX.min(free_bytes) {
                 return Err(ArchiverError::QueueFull { bytes: queued });

@@ -60,8 +60,12 @@ impl Decrypting {
 
 #[async_trait]
 impl Storage for Decrypting {
-    async fn prepare(&self) -> io::Result<()> {
-        self.inner.prepare().await
+    async fn create(&self) -> io::Result<()> {
+        self.inner.create().await
+    }
+
+    async fn require_location(&self) -> Result<(), StorageError> {
+        self.inner.require_location().await
     }
 
     async fn list(&self) -> Result<Vec<(String, u64)>, StorageError> {

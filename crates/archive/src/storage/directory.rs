@@ -3,6 +3,7 @@
 //! A file appears under its name once it is complete and durable. Until then it has a temporary
 //! name that readers ignore.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -16,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::{AccessError, LocationError, StorageError, escaped};
 use super::interface::Storage;
+use super::marker::{check_marked, mark};
 use super::root_squash::AsOwner;
 use crate::local_file;
 use crate::name::is_timeline;
@@ -69,10 +71,11 @@ impl Directory {
         stop: CancellationToken,
         fill: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
     ) -> Result<(), StorageError> {
+        self.require_location().await?;
         let path = self.path.join(name);
         let written = self.access(move || {
             let parent = path.parent().unwrap_or(&path);
-            create_dir(parent)?;
+            create_dir(parent, DirBuilder::new())?;
             let written = || {
                 let mut file = Builder::new().prefix(UNFINISHED).tempfile_in(parent)?;
                 fill(file.as_file_mut())?;
@@ -102,15 +105,29 @@ impl Directory {
 
 #[async_trait]
 impl Storage for Directory {
-    async fn prepare(&self) -> io::Result<()> {
+    async fn create(&self) -> io::Result<()> {
         let path = self.path.clone();
-        self.access(move || match path.metadata() {
-            Ok(found) if found.is_dir() => Ok(()),
-            Ok(_) => Err(named(&path, &io::ErrorKind::NotADirectory.into())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => create_dir(&path),
-            Err(error) => Err(named(&path, &error)),
+        self.access(move || {
+            let mut with_parents = DirBuilder::new();
+            with_parents.recursive(true);
+            match path.metadata() {
+                Ok(found) if found.is_dir() => {}
+                Ok(_) => return Err(named(&path, &io::ErrorKind::NotADirectory.into())),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    create_dir(&path, with_parents)?;
+                }
+                Err(error) => return Err(named(&path, &error)),
+            }
+            mark(&path).map_err(|error| named(&path, &error))
         })
         .await
+    }
+
+    async fn require_location(&self) -> Result<(), StorageError> {
+        let path = self.path.clone();
+        let checked = self.access(move || check_marked(&path).map_err(|it| named(&path, &it)));
+        let checked = checked.await.map_err(unavailable)?;
+        checked.map_err(|error| StorageError::Unavailable(AccessError::Vanished(error)))
     }
 
     async fn list(&self) -> Result<Vec<(String, u64)>, StorageError> {
@@ -195,9 +212,15 @@ impl Storage for Directory {
         let deleted = self.access(move || {
             this.remove_abandoned();
             let mut first = Ok(());
+            let emptied =
+                BTreeSet::from_iter(names.iter().filter_map(|it| Some(it.split_once('/')?.0)));
             for path in names.iter().map(|name| this.path.join(name)) {
                 let deleted = unless_missing(fs::remove_file(&path));
                 first = first.and(deleted.map(drop).map_err(|error| named(&path, &error)));
+            }
+            // This fails for a timeline that still has files.
+            for timeline in emptied {
+                let _ = fs::remove_dir(this.path.join(timeline));
             }
             first
         });
@@ -377,13 +400,14 @@ fn is_abandoned(path: &Path) -> bool {
 }
 
 /// As secret as the database, and as durable as the files in it.
-fn create_dir(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
+fn create_dir(path: &Path, mut builder: DirBuilder) -> io::Result<()> {
+    match builder.mode(0o700).create(path) {
+        // Another archiver may have created it.
+        Err(_) if path.is_dir() => Ok(()),
+        created => created
+            .and_then(|()| sync_parent(path))
+            .map_err(|error| named(path, &error)),
     }
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    let created = created.and_then(|()| sync_parent(path));
-    created.map_err(|error| named(path, &error))
 }
 
 #[cfg(test)]
@@ -407,7 +431,7 @@ mod tests {
             archive.list().await,
             Err(StorageError::Missing(_))
         ));
-        archive.prepare().await.unwrap();
+        archive.create().await.unwrap();
         fs::create_dir(path.join("lost+found")).unwrap();
         fs::write(path.join("notes"), "x").unwrap();
         let (local, stop) = (root.path().join("local"), CancellationToken::new());
@@ -440,7 +464,7 @@ mod tests {
         }
         let file = Directory { path: local };
         assert_eq!(
-            file.prepare().await.unwrap_err().kind(),
+            file.create().await.unwrap_err().kind(),
             io::ErrorKind::NotADirectory
         );
         assert!(matches!(
@@ -450,9 +474,36 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn nothing_is_written_in_place_of_a_vanished_location() {
+        let (root, archive) = archive();
+        archive.create().await.unwrap();
+        archive.put("a-0/x", Bytes::new()).await.unwrap();
+        let aside = root.path().join("aside");
+        fs::rename(&archive.path, &aside).unwrap();
+        for is_mount_point in [false, true] {
+            if is_mount_point {
+                fs::create_dir(&archive.path).unwrap();
+                fs::write(archive.path.join("NOT-MOUNTED"), "").unwrap();
+            }
+            for name in ["a-0/y", "record"] {
+                let error = archive.put(name, Bytes::new()).await.unwrap_err();
+                assert!(error.to_string().contains("have vanished"), "{error}");
+                assert!(!archive.path.join(name).exists());
+            }
+            assert_eq!(archive.path.exists(), is_mount_point);
+        }
+        // The archives of 0.7.0 have no marker.
+        fs::remove_file(aside.join(crate::storage::MARKER)).unwrap();
+        fs::remove_dir_all(&archive.path).unwrap();
+        fs::rename(&aside, &archive.path).unwrap();
+        archive.put("a-0/y", Bytes::new()).await.unwrap();
+    }
+
+    #[tokio::test]
     async fn an_entry_that_cannot_be_read_fails_the_listing() {
         for (link, target) in [("a-0/x\n", "x\n"), ("a-0/y", "gone"), ("b-0", "gone")] {
             let (_root, archive) = archive();
+            archive.create().await.unwrap();
             archive.put("a-0/good", Bytes::new()).await.unwrap();
             symlink(target, archive.path.join(link)).unwrap();
             let Err(StorageError::Unavailable(text)) = archive.list().await else {
@@ -465,6 +516,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_disk_or_a_stop_leaves_no_partial_file() {
         let (root, archive) = archive();
+        archive.create().await.unwrap();
         let stop = CancellationToken::new();
         let fill = |file: &mut File| {
             file.write_all(b"half")?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 
+use super::marker::VanishedLocation;
 use super::response::ErrorResponse;
 use crate::encryption::DecryptionError;
 use etcd_platform::tls::TlsError;
@@ -47,6 +48,8 @@ pub enum AccessError {
     Io(#[from] io::Error),
     #[error("{0}: the disk is full, and no partial file was kept; free some space")]
     DiskFull(io::Error),
+    #[error(transparent)]
+    Vanished(VanishedLocation),
     #[error("cannot delete {0}")]
     Undeletable(io::Error),
     #[error(transparent)]

@@ -16,8 +16,14 @@ pub type RetryNotice = Arc<dyn Fn(&str) + Send + Sync>;
 /// The files of an archive. Several runtimes may share one, and any future may be dropped.
 #[async_trait]
 pub trait Storage: Send + Sync {
-    /// Creates the location if it is a missing directory.
-    async fn prepare(&self) -> io::Result<()> {
+    /// Sets up the location, if it is a directory. Nothing else creates one.
+    async fn create(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Fails if the location is a directory that has not been set up, or has vanished since. Every
+    /// write then fails too.
+    async fn require_location(&self) -> Result<(), StorageError> {
         Ok(())
     }
 

@@ -15,6 +15,7 @@ mod error;
 mod failure;
 mod http;
 mod interface;
+mod marker;
 mod provider;
 mod response;
 mod retry;
@@ -30,8 +31,14 @@ pub(crate) use decrypting::Decrypting;
 pub use directory::{ScratchDirectory, scratch_in};
 pub use error::{AccessError, BucketError, LocationError, StorageError};
 pub use interface::{RetryNotice, Storage};
+pub use marker::{MARKER, VanishedLocation, check_marked, mark};
 
 use etcd_base::secrets::without_secrets;
+
+/// Whether a location is in an object store.
+pub fn is_bucket(location: &str) -> bool {
+    provider::of(location.trim()).is_some()
+}
 
 /// Opens a directory or a bucket URL, such as `s3://bucket/directory`, `gs://…` or `az://…`. Sends
 /// nothing.

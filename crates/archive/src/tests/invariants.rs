@@ -196,8 +196,8 @@ pub(super) fn offered(catalog: &Catalog) -> Vec<(TimelineId, Timestamp, Timestam
     offered
 }
 
-/// Retention keeps each timeline's latest snapshot, those to be kept, and every point from `window`
-/// on.
+/// Retention keeps the latest snapshot of each timeline without a successor, those to be kept, and
+/// every point from `window` on.
 pub(super) fn check_retention(before: &Files, deleted: &[String], window: Option<i64>) {
     let mut after = before.clone();
     after.retain(|name, _| !deleted.contains(name));
@@ -215,6 +215,11 @@ pub(super) fn check_retention(before: &Files, deleted: &[String], window: Option
             .timeline(timeline.id)
             .and_then(|it| it.snapshots.last());
         let id = timeline.id;
+        let mut links = before.timelines.iter().flat_map(|it| &it.links);
+        let has_expired = window.is_none_or(|it| timeline.ends() < Some(at_millisecond(it)));
+        if has_expired && links.any(|it| it.to == id) {
+            continue;
+        }
         assert_eq!(
             latest,
             timeline.snapshots.last(),

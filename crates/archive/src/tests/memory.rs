@@ -29,6 +29,8 @@ pub(super) enum StoreFault {
     NoDeletes,
     /// Log files cannot be read.
     Busy,
+    /// Its share is not mounted, so it looks empty.
+    Vanished,
 }
 
 #[derive(Default)]
@@ -112,6 +114,15 @@ impl Memory {
         if fault == StoreFault::Unreachable || Some(fault) == rejected_by_peer || flake == Some(0) {
             return failure;
         }
+        if fault == StoreFault::Vanished {
+            let mut mount_point = Shared::default();
+            let result = effect(&mut mount_point);
+            // A directory checks before each write.
+            if !mount_point.files.is_empty() {
+                return failure;
+            }
+            return result.ok_or_else(|| StorageError::Missing(response("404")));
+        }
         let result = effect(&mut shared).ok_or_else(|| StorageError::Missing(response("404")));
         if flake == Some(1) { failure } else { result }
     }
@@ -130,6 +141,13 @@ pub(super) fn sizes(files: &Files) -> Vec<(String, u64)> {
 
 #[async_trait]
 impl Storage for Memory {
+    async fn require_location(&self) -> Result<(), StorageError> {
+        match self.shared.lock().fault {
+            StoreFault::Vanished => Err(StorageError::Unavailable(response("vanished"))),
+            _ => Ok(()),
+        }
+    }
+
     async fn list(&self) -> Result<Vec<(String, u64)>, StorageError> {
         self.request(None, |shared| Some(sizes(&shared.files)))
             .await

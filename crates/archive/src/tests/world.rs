@@ -204,6 +204,7 @@ struct World {
     has_flipped_bit: bool,
     has_wrong_clock: bool,
     has_clone: bool,
+    allows_plaintext: bool,
     is_upstream: bool,
     counts: Counts,
     is_traced: bool,
@@ -339,6 +340,7 @@ impl World {
             has_flipped_bit: false,
             has_wrong_clock: false,
             has_clone: false,
+            allows_plaintext: true,
             is_upstream: false,
             counts: Counts::default(),
             is_traced,
@@ -475,6 +477,7 @@ impl World {
             scratch: self.scratch.path().to_owned(),
             retention: process.retention.clone(),
             encryption: self.keys.encryption(process.keys),
+            allows_plaintext: self.allows_plaintext,
             // Differs between archivers, and between the runs of one.
             compresses_snapshots: hash((at, self.last_id)).is_multiple_of(2),
         };
@@ -555,7 +558,7 @@ impl World {
             Event::Clone | Event::StartArchiver => {}
             Event::Reload => self.processes[process].host.keep.notify_one(),
             Event::StoreFault => {
-                use StoreFault::{Busy, Flaky, Full, NoDeletes, None, Unreachable};
+                use StoreFault::{Busy, Flaky, Full, NoDeletes, None, Unreachable, Vanished};
                 let troubles = [
                     None,
                     None,
@@ -566,6 +569,7 @@ impl World {
                     Flaky,
                     NoDeletes,
                     Busy,
+                    Vanished,
                 ];
                 let fault = *troubles.choose(&mut self.random).unwrap();
                 self.trace(format!("  {fault:?}"));

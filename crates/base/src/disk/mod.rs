@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 pub use links::follow_links;
 pub use overlay::Overlay;
 pub use owner::{copy_owner_and_mode, inherit_directory_owner, open_or_create};
-pub use real::{RealDisk, open_file, operations};
+pub use real::{RealDisk, adopt_file, open_file, operations};
 pub use replace::{StagedFile, replace_file, sync_parent};
 pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;

@@ -47,6 +47,16 @@ pub fn open_file(path: &Path, access: Access) -> io::Result<File> {
     }
 }
 
+/// A file that was opened for reading elsewhere.
+pub fn adopt_file(file: File) -> Box<dyn DiskFile> {
+    Box::new(RealFile {
+        file,
+        prepares: false,
+        syncs: true,
+        always_waits: AtomicBool::new(false),
+    })
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 

@@ -15,17 +15,17 @@ use etcd_config::replacement::Installation;
 use etcd_pki::files;
 use etcd_storage::wal::Metadata;
 use etcd_tools::archive_keys::variable;
-use etcd_tools::backup::WAL_VARIABLE;
+use etcd_tools::backup::{DATA_VARIABLE, TLS_VARIABLES, WAL_VARIABLE};
 use etcd_tools::latest_state::connect;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// The certificate that kubeadm creates for clients on the node, beside the CA's.
 const KUBEADM_CLIENT: [&str; 2] = ["healthcheck-client.crt", "healthcheck-client.key"];
 const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
-const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 /// The variables of `backup.conf` that describe the member.
-pub(super) const VARIABLES: [&str; 5] = [
+pub(super) const VARIABLES: [&str; 6] = [
     WAL_VARIABLE,
+    DATA_VARIABLE,
     ENDPOINTS,
     TLS_VARIABLES[0],
     TLS_VARIABLES[1],
@@ -45,6 +45,7 @@ pub(super) struct LocalMember {
 #[derive(Default)]
 struct Layout {
     wal_dir: PathBuf,
+    data_dir: Option<PathBuf>,
     endpoints: Vec<String>,
     /// In the order of [`TLS_VARIABLES`].
     tls_files: [Option<PathBuf>; 3],
@@ -68,6 +69,12 @@ pub(super) async fn find(
     let wal_dir = std::path::absolute(wal_dir.unwrap_or(layout.wal_dir))?;
     layout.endpoints = given.endpoint.map_or(layout.endpoints, |it| vec![it]);
     let mut variables = vec![(WAL_VARIABLE.to_owned(), text(&wal_dir)?)];
+    if let Some(data_dir) = given.data_dir.or(layout.data_dir) {
+        let data_dir = std::path::absolute(data_dir)?;
+        if wal_dir != data_dir.join("member/wal") && data_dir.join("member").is_dir() {
+            variables.push((DATA_VARIABLE.to_owned(), text(&data_dir)?));
+        }
+    }
     let given_files = [given.cacert, given.cert, given.key];
     let files = given_files.into_iter().zip(layout.tls_files);
     for (name, (given, found)) in TLS_VARIABLES.into_iter().zip(files) {
@@ -79,7 +86,9 @@ pub(super) async fn find(
     for endpoint in layout.endpoints {
         let mut variables = variables.clone();
         // With certificates, a client would speak TLS to a plain port.
-        variables.retain(|(name, _)| !endpoint.starts_with("http://") || name == WAL_VARIABLE);
+        variables.retain(|(name, _)| {
+            !endpoint.starts_with("http://") || !TLS_VARIABLES.contains(&&**name)
+        });
         variables.push((ENDPOINTS.to_owned(), endpoint.clone()));
         let settings = [&variables, login].concat();
         let setting = |name: &str| Some(settings.iter().find(|it| it.0 == name)?.1.clone());
@@ -177,6 +186,11 @@ impl Layout {
         }
         Ok(Self {
             wal_dir: on_host(&config.member.wal_dir())?,
+            data_dir: config
+                .member
+                .member_dir()
+                .parent()
+                .and_then(|it| on_host(it).ok()),
             endpoints: urls.iter().map(ToString::to_string).collect(),
             tls_files: [ca, cert, key],
         })

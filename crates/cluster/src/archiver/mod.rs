@@ -1,7 +1,9 @@
 //! `etcd archiver`: sets up and removes continuous archiving beside an upstream etcd member
 //! (ADR 65). It changes only `backup.conf`, the archive key and its own units.
 
+mod access;
 mod layout;
+pub(super) mod status;
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -15,7 +17,7 @@ use nix::unistd::{AccessFlags, access};
 use crate::arguments::ArchiverSetup;
 use crate::backup::archive_key::recovery_keys;
 use crate::backup::archiving::{foreign, is_growing, note_temporary_credentials};
-use crate::backup::{self, SETTINGS};
+use crate::backup::{self, ArchiveRequest, SETTINGS};
 use crate::host::service::{self, StartWait, property, systemctl};
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
@@ -28,11 +30,12 @@ use etcd_pki::files::{self, FileAccess};
 use etcd_storage::wal;
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
 use etcd_tools::backup::{
-    ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE, WAL_VARIABLE, WINDOW_VARIABLE,
+    ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE, READ_VARIABLES, WAL_VARIABLE, WINDOW_VARIABLE,
 };
 use etcd_tools::signals;
 
 const ARCHIVER: &str = "etcd-archiver.service";
+const READER: &str = "etcd-archiver-reader.service";
 const VERIFICATION: &str = "etcd-archiver-verify.service";
 /// The unit has no `[Install]` section, so that no preset enables or disables it.
 const WANTS: &str = "/etc/systemd/system/multi-user.target.wants/etcd-archiver.service";
@@ -57,6 +60,12 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let recovery_keys = recovery_keys(&options.backup_recipient)?;
     begin(host).await?;
     let location = options.backup_to;
+    host.require_known_location(STATE_DIRECTORY, &location)?;
+    let request = ArchiveRequest {
+        location: location.clone(),
+        window: options.backup_window.clone(),
+        allows_unencrypted: options.allow_unencrypted,
+    };
     let login = layout::login(&host.backup_variables()?);
     let member = Box::pin(layout::find(host, options.member, &login)).await?;
     let (cluster_id, origin) = (member.metadata.cluster_id, member.metadata.origin);
@@ -64,6 +73,11 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
         require_same_cluster(wal_dir.as_ref(), cluster_id)?;
     }
 
+    for (name, path) in &member.variables {
+        if READ_VARIABLES.contains(&&**name) {
+            access::check_member_file(host, path.as_ref())?;
+        }
+    }
     let mut shown = member.variables;
     shown.extend(
         options
@@ -83,16 +97,19 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let changes = shown.iter().chain(&login);
     let changes = changes.map(|(name, value)| (&**name, Some(&**value)));
     let changes: Vec<_> = changes.chain(unused.map(|name| (name, None))).collect();
-    let wanted = edit(&host.backup_settings(&location)?, &changes)?;
+    let wanted = edit(&host.requested_settings(&request)?, &changes)?;
 
     let variables = config::variables(&wanted)?;
     let unusable = |error| backup::unusable(&location, error);
     let catalog = backup::catalog(&location, &variables, host.timeout()).await;
     let catalog = catalog.map_err(unusable)?;
-    let new_key = check_keys(&variables, &recovery_keys, &catalog, cluster_id)?;
+    let new_key = check_keys(&request, &variables, &recovery_keys, &catalog, cluster_id)?;
     // After a restore, the same hosts have another cluster ID.
     let current = host.backup_location()?;
     let is_known = current.is_some_and(|it| Path::new(&it) == Path::new(&location));
+    if !is_known {
+        access::check_location(host, &location)?;
+    }
     let other = foreign(&catalog, Some(cluster_id)).map(|it| it.id.cluster_id);
     if let Some(other) = other
         && !is_known
@@ -132,13 +149,15 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     })
 }
 
+fn require_root(host: &Host) -> Outcome {
+    Ok(access(&host.path("/etc"), AccessFlags::W_OK).map_err(|_| "run this command as root")?)
+}
+
 /// Checks the caller's privileges and the units, and excludes other commands until this one ends.
 async fn begin(host: &Host) -> Outcome {
-    if access(&host.path("/etc"), AccessFlags::W_OK).is_err() {
-        return Err("run this command as root".into());
-    }
+    require_root(host)?;
     host.lock(&host.path("/etc/systemd/system"))?;
-    let loaded = service::require(&[ARCHIVER, VERIFICATION]).await;
+    let loaded = service::require(&[ARCHIVER, READER, VERIFICATION]).await;
     Ok(loaded.map_err(|error| format!("{error}. The package etcd-tools has it"))?)
 }
 
@@ -170,6 +189,7 @@ fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Outcome<Vec<u8>> {
 
 /// Fails unless the keys in these settings suit the archive. Returns the archive key to create.
 fn check_keys(
+    request: &ArchiveRequest,
     variables: &[(String, String)],
     recovery_keys: &BTreeSet<String>,
     catalog: &Catalog,
@@ -198,7 +218,9 @@ fn check_keys(
         let keys = PublicKey::parse_list(&recipients.unwrap_or_default())?;
         return Ok(Some(PrivateKey::generate(&keys)));
     }
-    encryption(identity, recipients)?;
+    if encryption(identity, recipients)?.is_none() {
+        request.check_plaintext(catalog)?;
+    }
     Ok(None)
 }
 
@@ -332,7 +354,7 @@ impl Setup {
             } else if started.is_err() || healthy_at.elapsed() > host.timeout() {
                 return Err(format!(
                     "{ARCHIVER} keeps failing: {status}\nThe service has its own user, which becomes the owner of a new or empty \
-                     directory only. It cannot see /home, /root and /tmp"
+                     directory only"
                 )
                 .into());
             }

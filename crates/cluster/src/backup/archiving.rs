@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::revisions;
 use crate::api::{Api, deadline};
-use crate::backup::{self, ARCHIVER, SETTINGS, TEMPORARY, TIMER};
+use crate::backup::{self, ARCHIVER, ArchiveRequest, SETTINGS, TEMPORARY, TIMER};
 use crate::data;
 use crate::host::service;
 use crate::host::{Host, Outcome};
@@ -23,13 +23,13 @@ use etcd_client::Client;
 use etcd_config::{self as config, Config};
 use etcd_pki::files;
 use etcd_platform::diagnostic::shell_word;
-use etcd_tools::backup::{LAST_SENT, WAL_VARIABLE, WINDOW_VARIABLE};
+use etcd_tools::backup::{LAST_SENT, WAL_VARIABLE};
 use etcd_tools::latest_state::ARCHIVER_LAG_MAX;
 use etcd_tools::utl::BUMP_MARGIN;
 
 /// The journal entry with the [`EarlierBackups`], until the new settings have been proved.
 const JOURNAL: &str = "archive";
-const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
+pub(crate) const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
 /// The longest time that a switch of settings is assumed to take. A later upload must have used the
 /// new settings.
 const SWITCH_MAX: Duration = Duration::from_secs(600);
@@ -48,9 +48,7 @@ pub(crate) enum ArchivingHost<'a> {
 }
 
 pub(crate) struct Archiving {
-    location: String,
-    /// `None`: the setting stays as it is.
-    window: Option<String>,
+    request: ArchiveRequest,
     catalog: Catalog,
     /// Whether the settings change.
     differs: bool,
@@ -82,17 +80,18 @@ impl EarlierBackups {
 impl Archiving {
     pub(crate) async fn plan(
         host: &Host,
-        location: String,
-        window: Option<String>,
+        request: ArchiveRequest,
         writer: ArchivingHost<'_>,
     ) -> Outcome<Self> {
+        let location = request.location.clone();
         service::require(&[TIMER, ARCHIVER]).await?;
         if host.backup_setting(WAL_VARIABLE)?.is_some() {
             return Err("etcd-archiver.service archives this member: run etcd archiver remove first. If its archive is a directory, \
                  choose a new one, because the two services have different users"
                 .into());
         }
-        let contents = settings(host, &location, window.as_deref())?;
+        host.require_known_location(STATE_DIRECTORY, &location)?;
+        let contents = host.requested_settings(&request)?;
         let variables = config::variables(&contents)?;
         let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();
         let mut creates_key = false;
@@ -105,7 +104,7 @@ impl Archiving {
             is_replaced,
         } = writer
         {
-            host.check_encryption(&location, recovery_keys, &catalog)
+            host.check_encryption(&request, recovery_keys, &catalog)
                 .await?;
             check_owner(host, (config, is_replaced), &location, &catalog).await?;
             creates_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
@@ -129,8 +128,7 @@ impl Archiving {
             .filter(|earlier| !earlier.is_outdated(host))
             .or(running);
         Ok(Self {
-            location,
-            window,
+            request,
             catalog,
             differs,
             creates_key,
@@ -141,9 +139,10 @@ impl Archiving {
     /// The checks that [`ArchivingHost::Joining`] has postponed.
     pub(crate) async fn check_enrolled(&self, host: &Host) -> Outcome {
         let Self {
-            location, catalog, ..
+            request, catalog, ..
         } = self;
-        host.check_encryption(location, &BTreeSet::new(), catalog)
+        let location = &request.location;
+        host.check_encryption(request, &BTreeSet::new(), catalog)
             .await?;
         let api = Api::of_others(host, &host.store.state()?);
         let status = async |client: &Client| client.status(StatusRequest {}, deadline()).await;
@@ -190,7 +189,9 @@ impl Archiving {
         let (variables, before) = (host.backup_variables()?, last_sent()?);
         let mut wait = service::StartWait::begin();
         while needs_upload && last_sent()? == before
-            || !has_snapshot(&backup::catalog(&self.location, &variables, host.timeout()).await?)
+            || !has_snapshot(
+                &backup::catalog(&self.request.location, &variables, host.timeout()).await?,
+            )
         {
             let checked = host.check_start(ARCHIVER, &mut wait).await;
             checked.map_err(|error| format!("nothing has been archived there: {error}"))?;
@@ -207,11 +208,11 @@ impl Plan for Archiving {
             switch.stop(ARCHIVER);
             let what = format!(
                 "set the archive to {} in {SETTINGS}",
-                without_secrets(&self.location)
+                without_secrets(&self.request.location)
             );
             // An earlier step may have created the archive key.
             switch.change(what, async {
-                let contents = settings(host, &self.location, self.window.as_deref())?;
+                let contents = host.requested_settings(&self.request)?;
                 host.replace_file(SETTINGS, &contents, 0o600)
             });
         }
@@ -241,14 +242,6 @@ impl Plan for Archiving {
         steps.then(async move { host.write_journal(JOURNAL, earlier) });
         steps.attempt(switch, rollback, result);
         Ok(())
-    }
-}
-
-fn settings(host: &Host, location: &str, window: Option<&str>) -> Outcome<Vec<u8>> {
-    let file = host.backup_settings(location)?;
-    match window {
-        Some(window) => Ok(config::edit(&file, &[(WINDOW_VARIABLE, Some(window))])?),
-        None => Ok(file),
     }
 }
 

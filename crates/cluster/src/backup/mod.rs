@@ -21,7 +21,9 @@ use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_pki::{files, names, random_hex};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_tools::backup::LOCATION_VARIABLE;
+use etcd_tools::backup::{
+    LOCATION_VARIABLE, UNENCRYPTED_VARIABLE, WINDOW_VARIABLE, is_known_location,
+};
 
 pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";
@@ -60,6 +62,26 @@ pub(super) enum ArchiveAccessError {
     ReadOnly,
 }
 
+/// What a set-up asks for.
+pub(crate) struct ArchiveRequest {
+    pub(crate) location: String,
+    /// `None`: the setting stays as it is.
+    pub(crate) window: Option<String>,
+    pub(crate) allows_unencrypted: bool,
+}
+
+impl ArchiveRequest {
+    /// For an archiver that does not encrypt.
+    pub(crate) fn check_plaintext(&self, catalog: &Catalog) -> Outcome {
+        if self.allows_unencrypted || !storage::is_bucket(&self.location) {
+            return Ok(());
+        }
+        Ok(catalog.check_plaintext_continues().map_err(|cause| {
+            format!("{cause}: encrypt it with --backup-recipient, or pass --allow-unencrypted")
+        })?)
+    }
+}
+
 /// This process's variables for a kind of object store. `None`: the location is not in one.
 pub(super) fn store_variables(location: &str) -> Option<Vec<(String, String)>> {
     let (_, prefix) = CREDENTIALS
@@ -79,7 +101,7 @@ pub(super) async fn list(location: &str, variables: &[(String, String)]) -> Opti
     catalog(location, variables, LISTING_TIMEOUT).await.ok()
 }
 
-/// Lists an archive. A missing directory counts as empty, because the archiver creates it.
+/// Lists an archive. A missing directory counts as empty, because the archiver creates a new one.
 pub(super) async fn catalog(
     location: &str,
     variables: &[(String, String)],
@@ -185,10 +207,11 @@ impl Host {
     /// line.
     pub(super) async fn check_encryption(
         &self,
-        location: &str,
+        request: &ArchiveRequest,
         recovery_keys: &BTreeSet<String>,
         catalog: &Catalog,
     ) -> Outcome {
+        let location = &*request.location;
         let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
         let active = registry.active_archive_key();
         let identity = self.backup_setting(IDENTITY_VARIABLE)?;
@@ -224,8 +247,32 @@ impl Host {
         };
         if !is_encrypting {
             self.check_unencrypted_allowed().await?;
+            request.check_plaintext(catalog)?;
         }
         Ok(catalog.check_writer(is_encrypting)?)
+    }
+
+    /// Fails if the archive of the service with this state directory has vanished. Provisioning
+    /// repeats a set-up unattended, which must not start an archive in a mount point.
+    pub(super) fn require_known_location(&self, state: &str, location: &str) -> Outcome {
+        if !storage::is_bucket(location) && is_known_location(&self.path(state), location)? {
+            // With root_squash, only the archiver can tell.
+            storage::check_marked(location.as_ref()).unwrap_or(Ok(()))?;
+        }
+        Ok(())
+    }
+
+    /// The settings file with all that a set-up asks for.
+    pub(super) fn requested_settings(&self, request: &ArchiveRequest) -> Outcome<Vec<u8>> {
+        let window = request.window.iter();
+        let mut changes = Vec::from_iter(window.map(|it| (WINDOW_VARIABLE, Some(&**it))));
+        if request.allows_unencrypted {
+            changes.push((UNENCRYPTED_VARIABLE, Some("true")));
+        } else if self.backup_location()?.as_ref() != Some(&request.location) {
+            changes.push((UNENCRYPTED_VARIABLE, None));
+        }
+        let file = self.backup_settings(&request.location)?;
+        Ok(config::edit(&file, &changes)?)
     }
 
     /// The settings file for archiving to a location, with the store's credentials from this

@@ -7,6 +7,7 @@ use super::callers;
 use crate::api::{Api, deadline};
 use crate::arguments::Init;
 use crate::backup::ARCHIVER;
+use crate::backup::ArchiveRequest;
 use crate::backup::archive_key;
 use crate::backup::archiving::{Archiving, ArchivingHost};
 use crate::cert::enrollment::are_active;
@@ -116,7 +117,12 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
             recovery_keys: &recovery_keys,
             is_replaced: replaces_member,
         };
-        archiving = Some(Archiving::plan(host, location, options.backup_window, writer).await?);
+        let request = ArchiveRequest {
+            location,
+            window: options.backup_window,
+            allows_unencrypted: options.allow_unencrypted,
+        };
+        archiving = Some(Archiving::plan(host, request, writer).await?);
     }
     let needs_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
     let mut lacks_auth = true;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::api::{self, Api, deadline, label};
 use crate::arguments::Join;
+use crate::backup::ArchiveRequest;
 use crate::backup::archiving::{Archiving, ArchivingHost};
 use crate::cert::enrollment::{Enrollment, Inviter, contact, judge};
 use crate::data;
@@ -186,7 +187,12 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
                 is_replaced: false,
             },
         };
-        archiving = Some(Archiving::plan(host, location, None, writer).await?);
+        let request = ArchiveRequest {
+            location,
+            window: None,
+            allows_unencrypted: options.allow_unencrypted,
+        };
+        archiving = Some(Archiving::plan(host, request, writer).await?);
     }
     Ok(JoinPlan {
         config: service.config,

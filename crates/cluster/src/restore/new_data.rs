@@ -127,7 +127,7 @@ impl Staging {
                 Some(0) => Bump::None,
                 Some(amount) => Bump::By(amount),
             },
-            format: DataFormat::Native,
+            format: Some(DataFormat::Native),
             skip_hash_check: false,
             omit_damaged: false,
             disable_auth: false,

@@ -44,6 +44,28 @@ pub(super) fn last_passed(state: &Path, location: &str) -> Option<Timestamp> {
     (passed.filter(|_| record.location == public_location(location))).map(at_millisecond)
 }
 
+/// When this host has last verified a location, and the error if that has failed.
+pub fn last_verification(state: &Path, location: &str) -> Option<(Timestamp, Option<String>)> {
+    let path = state.join(FILE);
+    match read_record(&path) {
+        Ok(record) => (record.location == public_location(location))
+            .then(|| (at_millisecond(record.unix_milliseconds), record.error)),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => {
+            let error = format!(
+                "it has left no readable result in {}: {error}",
+                path.display()
+            );
+            Some((Timestamp::now(), Some(error)))
+        }
+    }
+}
+
+/// The location of the last verification.
+pub(super) fn verified_location(state: &Path) -> Option<String> {
+    Some(read_record(&state.join(FILE)).ok()?.location)
+}
+
 /// Lets the archiver of this host report a verification by hand, if that was of its location. One
 /// of the latest state alone ends no failure, which may be about an older file.
 pub(crate) fn record_manual_verification(location: &str, is_complete: bool, error: Option<String>) {
@@ -152,25 +174,11 @@ impl ArchiveDescription {
             keys: self.keys.map(|it| it.to_string()).unwrap_or_default(),
             ..BackupDetails::default()
         };
-        let Some(path) = self.state.as_ref().map(|it| it.join(FILE)) else {
-            return details;
-        };
-        match read_record(&path) {
-            Ok(record) if record.location == details.location => {
-                let age = Timestamp::now()
-                    .as_millisecond()
-                    .saturating_sub(record.unix_milliseconds);
-                details.verification_age_milliseconds = Some(age.max(0).unsigned_abs());
-                details.verification_error = record.error.unwrap_or_default();
-            }
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                details.verification_age_milliseconds = Some(0);
-                details.verification_error = format!(
-                    "it has left no readable result in {}: {error}",
-                    path.display()
-                );
-            }
-            _ => {}
+        let state = self.state.as_ref();
+        if let Some((time, error)) = state.and_then(|it| last_verification(it, &self.location)) {
+            let age = Timestamp::now().duration_since(time).as_millis();
+            details.verification_age_milliseconds = Some(u64::try_from(age).unwrap_or(0));
+            details.verification_error = error.unwrap_or_default();
         }
         details
     }

@@ -13,6 +13,7 @@ use super::log;
 use super::settings::{LOCATION_VARIABLE, SettingsError};
 use super::units::SystemctlError;
 use crate::archive_keys::{BackupKeyError, IDENTITY_VARIABLE};
+use etcd_archive::storage::VanishedLocation;
 use etcd_archive::{NoHeadroom, PathError};
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_cli::exit::{Failure, code};
@@ -41,6 +42,8 @@ pub(crate) enum BackupError {
         "{0} is not set: the unit needs StateDirectory= and RuntimeDirectory=, as in the packaged etcd-backup.service"
     )]
     IncompleteUnit(&'static str),
+    #[error("ETCD_BACKUP_READER is not set, as it is in the packaged etcd-archiver-reader.service")]
+    NoReaderSocket,
     #[error("systemd would delete {} when the service stops: set {LOCATION_VARIABLE} to a directory below /srv", .0.display())]
     TemporaryArchive(PathBuf),
     #[error(
@@ -55,6 +58,8 @@ pub(crate) enum BackupError {
     #[error("the cluster has no quorum, so the snapshot is in {}, not in the archive", .0.display())]
     SavedLocally(PathBuf),
 
+    #[error(transparent)]
+    Vanished(#[from] VanishedLocation),
     #[error("another backup to {} is running: wait for it, or stop it if it hangs", .0.display())]
     Busy(PathBuf),
     #[error("{0}; no older snapshot was removed")]

@@ -12,12 +12,14 @@ mod archiver;
 mod details;
 mod download;
 mod error;
+mod known_location;
 pub(crate) mod log;
 mod member_disk;
 mod members;
 mod permissions;
 mod prepare;
 mod prune;
+mod reader;
 mod run;
 mod settings;
 mod snapshots;
@@ -26,14 +28,20 @@ mod verification;
 
 pub use archiver::{ARCHIVED_STATUS, check_upstream, metrics_address};
 pub(crate) use archiver::{ArchiverOptions, ArchiverSignals, archive};
-pub use details::LAST_SENT;
+pub use details::{LAST_SENT, last_verification};
 pub(crate) use details::{public_location, record_manual_verification};
 pub(crate) use download::download;
 pub(crate) use error::BackupError;
+pub use known_location::is_known_location;
 pub use permissions::protect;
 pub(crate) use prepare::prepare;
+pub use reader::READ_VARIABLES;
+pub(crate) use reader::serve_files;
 pub(crate) use run::{BackupTask, RunOptions, run};
-pub use settings::{LOCATION_VARIABLE, METRICS_VARIABLE, WAL_VARIABLE, WINDOW_VARIABLE};
-pub(crate) use settings::{SETTINGS, SettingsError, configured_variables};
+pub use settings::{
+    DATA_VARIABLE, LOCATION_VARIABLE, METRICS_VARIABLE, TLS_VARIABLES, UNENCRYPTED_VARIABLE,
+    WAL_VARIABLE, WINDOW_VARIABLE,
+};
+pub(crate) use settings::{SETTINGS, SettingsError, configured_variables, switch};
 pub(crate) use units::{restart_archiver, schedule_verification, start_archiver_after_boot};
 pub(crate) use verification::clean_up_verification;

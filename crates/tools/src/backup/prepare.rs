@@ -13,6 +13,7 @@ use nix::libc::O_DIRECTORY;
 use nix::sys::stat::{Mode, umask};
 
 use super::error::{BackupError, failed};
+use super::known_location::is_known_location;
 use super::log;
 use super::permissions::{settings_file, warn_if_exposed};
 use super::settings::{
@@ -21,6 +22,7 @@ use super::settings::{
 };
 use crate::archive_keys::{IDENTITY_VARIABLE, variable};
 use etcd_archive::PathError;
+use etcd_archive::storage::{MARKER, check_marked};
 use etcd_base::go::escape_controls;
 use etcd_config::replacement::Installation;
 use etcd_config::{Config, host_root};
@@ -110,6 +112,12 @@ fn create_archive_directory(archive: &Path, state: &Path) -> Result<(), BackupEr
     {
         return Err(BackupError::TemporaryArchive(archive.to_owned()));
     }
+    // The archiver reports a location that has vanished.
+    if is_known_location(state, &archive.to_string_lossy())?
+        && !matches!(check_marked(archive), Ok(Ok(())))
+    {
+        return Ok(());
+    }
     let service = state.metadata().map_err(failed("stat", state))?;
     let take = || {
         create_with_parents(archive)?;
@@ -158,7 +166,8 @@ fn create_with_parents(path: &Path) -> io::Result<()> {
 fn is_unused(directory: &Path) -> io::Result<bool> {
     for entry in directory.read_dir()? {
         let entry = entry?;
-        if entry.file_name() != "lost+found" || entry.path().read_dir()?.next().is_some() {
+        let is_empty = entry.file_name() == "lost+found" && entry.path().read_dir()?.count() == 0;
+        if !is_empty && entry.file_name() != MARKER {
             return Ok(false);
         }
     }
@@ -322,6 +331,23 @@ mod tests {
             create_archive_directory(&path(name), root.path()).unwrap();
             let found = path(name).metadata().unwrap().mode() & 0o777;
             assert_eq!(found, mode, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_known_location_is_created_only_by_the_operator() {
+        let state = tempfile::tempdir().unwrap();
+        let archive = state.path().join("share/etcd");
+        let location = archive.to_str().unwrap();
+        crate::backup::known_location::remember_location(state.path(), location).unwrap();
+        create_archive_directory(&archive, state.path()).unwrap();
+        assert!(!state.path().join("share").exists());
+        fs::create_dir_all(&archive).unwrap();
+        fs::set_permissions(&archive, Permissions::from_mode(0o755)).unwrap();
+        for expected in [0o755, 0o700] {
+            create_archive_directory(&archive, state.path()).unwrap();
+            assert_eq!(archive.metadata().unwrap().mode() & 0o777, expected);
+            fs::write(archive.join(MARKER), "").unwrap();
         }
     }
 

@@ -12,6 +12,7 @@ use nix::sys::stat::{Mode, umask};
 use super::archiver::{ArchiverError, ArchiverOptions, ArchiverSignals, archive};
 use super::error::{BackupError, failed};
 use super::members::BackupSources;
+use super::reader::FileReader;
 use super::settings::{
     BackupSettings, COMPRESS_VARIABLE, LOCATION_VARIABLE, METRICS_VARIABLE, WAL_VARIABLE,
     WINDOW_VARIABLE,
@@ -41,12 +42,13 @@ pub(crate) struct RunOptions {
 pub(crate) async fn run(options: RunOptions) -> Result<(), BackupError> {
     // What it writes is as secret as the database.
     umask(Mode::from_bits_truncate(0o077));
-    let settings = BackupSettings::read(options.directory)?;
+    let mut settings = BackupSettings::read(options.directory)?;
     let location = variable(LOCATION_VARIABLE, &[]).filter(|_| settings.is_service);
     if options.task == BackupTask::Verify {
         let location = location.ok_or(BackupError::NothingToVerify)?;
         return verification::verify(&settings, &location).await;
     }
+    let reader = FileReader::of_unit(&mut settings)?;
     let sources = BackupSources::read(options.program, &settings).await;
     let sources = sources.map_err(BackupError::Connection)?;
     let snapshot = SnapshotRun {
@@ -57,7 +59,7 @@ pub(crate) async fn run(options: RunOptions) -> Result<(), BackupError> {
     };
     match location {
         Some(location) if snapshot.is_once => archive_once(&snapshot, location).await,
-        Some(location) => archive_continuously(&settings, &sources, location).await,
+        Some(location) => archive_continuously(&settings, &sources, location, reader).await,
         None => {
             // No reason to go without a backup.
             if settings.compresses {
@@ -80,19 +82,21 @@ fn archiver_options(
     settings: &BackupSettings,
     sources: &BackupSources,
     location: String,
-    state: PathBuf,
 ) -> ArchiverOptions {
     ArchiverOptions {
         location,
         store_variables: settings.overrides.clone(),
         members: sources.all.clone(),
-        state: Some(state),
+        state: Some(settings.directory.clone()),
+        scratch: None,
         retention: None,
         compresses: settings.compresses,
+        allows_unencrypted: settings.allows_unencrypted,
         identity: settings.variable(IDENTITY_VARIABLE),
         identity_source: None,
         recipients: settings.variable(RECIPIENTS_VARIABLE),
         wal_dir: settings.variable(WAL_VARIABLE),
+        reader: None,
         metrics: None,
     }
 }
@@ -101,6 +105,7 @@ async fn archive_continuously(
     settings: &BackupSettings,
     sources: &BackupSources,
     location: String,
+    reader: Option<FileReader>,
 ) -> Result<(), BackupError> {
     let signals = ArchiverSignals::listen()?;
     // The archiver would retry for ever.
@@ -109,10 +114,11 @@ async fn archive_continuously(
     }
     units::mark_as_archiver()?;
     log::use_socket();
-    let mut options = archiver_options(settings, sources, location, settings.directory.clone());
+    let mut options = archiver_options(settings, sources, location);
     let original = variable(IDENTITY_VARIABLE, &[]);
     options.identity_source = original.filter(|it| Some(it) != options.identity.as_ref());
     options.retention = Some(settings.explicit_retention());
+    options.reader = reader;
     options.metrics = settings.variable(METRICS_VARIABLE);
     Ok(archive(options, signals).await?)
 }
@@ -124,9 +130,10 @@ async fn archive_once(local: &SnapshotRun<'_>, location: String) -> Result<(), B
     let interrupted = signals.stop.clone();
     let directory = &local.settings.directory;
     // The archiver may be running, and owns the rest of the directory.
-    let state = directory.join("once");
-    fs::create_dir_all(&state).map_err(failed("mkdir", &state))?;
-    let options = archiver_options(local.settings, local.sources, location, state);
+    let scratch = directory.join("once");
+    fs::create_dir_all(&scratch).map_err(failed("mkdir", &scratch))?;
+    let mut options = archiver_options(local.settings, local.sources, location);
+    options.scratch = Some(scratch);
     let Err(error) = archive(options, signals).await else {
         return Ok(());
     };

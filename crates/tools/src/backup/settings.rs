@@ -20,10 +20,16 @@ pub(crate) const SETTINGS: &str = "etc/etcd/backup.conf";
 pub const LOCATION_VARIABLE: &str = "ETCD_BACKUP_TO";
 /// Names the WAL directory of an upstream member, from which the archiver then reads.
 pub const WAL_VARIABLE: &str = "ETCD_BACKUP_WAL_DIR";
+/// Names the data directory of that member, if its WAL is elsewhere.
+pub const DATA_VARIABLE: &str = "ETCD_BACKUP_DATA_DIR";
+/// Name the files with which the service connects to a member.
+pub const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 /// Names the address at which the archiver serves its metrics.
 pub const METRICS_VARIABLE: &str = "ETCD_BACKUP_METRICS";
 /// Says for how long an archive keeps every change.
 pub const WINDOW_VARIABLE: &str = "ETCD_BACKUP_WINDOW";
+/// Lets an archive in an object store be started without encryption.
+pub const UNENCRYPTED_VARIABLE: &str = "ETCD_BACKUP_ALLOW_UNENCRYPTED";
 pub(super) const COMPRESS_VARIABLE: &str = "ETCD_BACKUP_COMPRESS";
 /// How the variables begin that say how to connect to the members.
 pub(super) const CONNECTION_PREFIX: &str = "ETCDCTL_";
@@ -52,8 +58,8 @@ pub(crate) enum SettingsError {
     HandedOver(PathBuf, io::Error),
     #[error("no directory '{}': specify one, or run systemctl start etcd-backup", .0.display())]
     NoDirectory(PathBuf),
-    #[error("{COMPRESS_VARIABLE} must be true or false, not '{0}'")]
-    Compression(String),
+    #[error("{name} must be true or false, not '{value}'")]
+    Switch { name: &'static str, value: String },
     #[error("{name} must be a whole number, not '{value}'")]
     Count { name: &'static str, value: String },
     #[error("{WINDOW_VARIABLE} must be a duration, such as 96h or 30d, not '{0}'")]
@@ -68,6 +74,7 @@ pub(super) struct BackupSettings {
     pub(super) is_service: bool,
     pub(super) retention: Retention,
     pub(super) compresses: bool,
+    pub(super) allows_unencrypted: bool,
     /// The key that `etcd cluster` has given this host, also if it has no settings for backups.
     pub(super) cluster_key: Option<PathBuf>,
     /// Replace variables of the environment.
@@ -96,7 +103,8 @@ impl BackupSettings {
             is_service,
             retention: retention(&overrides)?,
             cluster_key: cluster_keys.find(|it| std::fs::File::open(it).is_ok()),
-            compresses: compresses()?,
+            compresses: switch(COMPRESS_VARIABLE)?,
+            allows_unencrypted: switch(UNENCRYPTED_VARIABLE)?,
             overrides,
         })
     }
@@ -205,9 +213,10 @@ fn handed_over(runtime: &Path) -> Result<BTreeMap<String, String>, SettingsError
         .collect())
 }
 
-fn compresses() -> Result<bool, SettingsError> {
-    variable(COMPRESS_VARIABLE, &[]).map_or(Ok(false), |value| {
-        value.parse().map_err(|_| SettingsError::Compression(value))
+/// Whether a variable of the environment is `true`.
+pub(crate) fn switch(name: &'static str) -> Result<bool, SettingsError> {
+    variable(name, &[]).map_or(Ok(false), |value| {
+        (value.parse()).map_err(|_| SettingsError::Switch { name, value })
     })
 }
 

@@ -16,6 +16,7 @@ use jiff::{Timestamp, ZonedDateTime};
 use super::details::public_location;
 use super::download::download_with;
 use super::error::{BackupError, failed};
+use super::known_location::claim_snapshot_directory;
 use super::log;
 use super::member_disk::shared_disk;
 use super::members::{BackupSources, connect};
@@ -55,6 +56,7 @@ impl SnapshotRun<'_> {
     pub(super) async fn run(&self) -> Result<(), BackupError> {
         let settings = self.settings;
         let directory = &settings.directory;
+        claim_snapshot_directory(directory)?;
         // The timer's run and etcd-backup-now.service take turns.
         let lock = || File::open(directory).and_then(|file| file.lock().map(|()| file));
         let lock = settings.is_service.then(lock).transpose();

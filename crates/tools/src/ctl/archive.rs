@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, given_list, variable};
-use crate::backup::{self, ArchiverOptions, ArchiverSignals, METRICS_VARIABLE, WAL_VARIABLE};
+use crate::backup::{
+    self, ArchiverOptions, ArchiverSignals, METRICS_VARIABLE, UNENCRYPTED_VARIABLE, WAL_VARIABLE,
+};
 use crate::global::GlobalFlags;
 use etcd_archive::Retention;
 use etcd_cli::exit::Failure;
@@ -12,11 +14,11 @@ use etcd_cli::{Command, Flag, Invocation};
 const EXAMPLES: &str =
     "  # Archive the local member's cluster in a directory, or in an object store
   etcdctl snapshot archive /srv/backup
-  etcdctl snapshot archive s3://bucket/etcd
+  etcdctl snapshot archive s3://bucket/etcd --identity=archive.key --recipients=age1...
 
   # List the recovery points, and restore one
   etcdutl backup list --from=/srv/backup
-  etcdutl snapshot restore --from=/srv/backup --at='10 minutes ago' --bump-revision=auto --data-dir=restored.etcd";
+  etcdutl snapshot restore --from=/srv/backup --at='10 minutes ago' --data-dir=restored.etcd";
 
 pub(super) static COMMAND: Command = Command {
     name: "archive",
@@ -52,6 +54,11 @@ pub(super) static COMMAND: Command = Command {
             "recipients",
             "public recovery keys, separated by commas (default: $ETCD_BACKUP_RECIPIENTS)",
         ),
+        Flag::bool(
+            "allow-unencrypted",
+            "start an archive in an object store without encryption (default: $ETCD_BACKUP_ALLOW_UNENCRYPTED)",
+        )
+        .excluding(&["identity", "recipients"]),
         Flag::text(
             "identity-source",
             "file that the identity file is a copy of: exit with status 75 once their modification times differ",
@@ -92,17 +99,25 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let window = Retention::hours_of(invocation.flags.duration("window"));
     let window = invocation.flags.is_given("window").then_some(window);
     let is_continuous = !invocation.flags.bool("once");
+    let allows_unencrypted = if invocation.flags.is_given("allow-unencrypted") {
+        invocation.flags.bool("allow-unencrypted")
+    } else {
+        backup::switch(UNENCRYPTED_VARIABLE).map_err(Failure::args)?
+    };
     let options = ArchiverOptions {
         location: invocation.text(0),
         store_variables: Default::default(),
         // What systemd gives a service to keep its files in.
         state: std::env::var_os("STATE_DIRECTORY").map(PathBuf::from),
+        scratch: None,
         retention: is_continuous.then_some([hours, days, weeks, window]),
         compresses: invocation.flags.bool("compress"),
+        allows_unencrypted,
         identity,
         identity_source,
         recipients: recipients.or_else(|| variable(RECIPIENTS_VARIABLE, &[])),
         wal_dir: setting("wal-dir", WAL_VARIABLE)?,
+        reader: None,
         metrics: setting("metrics", METRICS_VARIABLE)?.filter(|_| is_continuous),
         members: invocation.spec().await?.0,
     };

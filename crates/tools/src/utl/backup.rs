@@ -62,7 +62,7 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
             timeline.id
         );
         log(Line::info(
-            "the current cluster's retention does not apply to this timeline of an earlier cluster",
+            "this timeline of an earlier cluster expires only if the current cluster was restored in its place",
         )
         .display("size", HumanBytes(timeline.bytes))
         .display("last-written", local(timeline.ends().unwrap_or_default()))
@@ -74,15 +74,6 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
         ));
     }
     Ok(())
-}
-
-/// What a restore accepts.
-fn offered(timeline: &Timeline) -> Vec<RecoveryWindow> {
-    if timeline.is_mixed() {
-        Vec::new()
-    } else {
-        timeline.windows()
-    }
 }
 
 struct CatalogListing<'a>(&'a Catalog);
@@ -121,7 +112,7 @@ impl Printable for CatalogListing<'_> {
             });
             let mut history = json!({
                 "id": timeline.id.to_string(),
-                "stretches": offered(timeline).iter().map(window).collect::<Vec<_>>(),
+                "stretches": timeline.offered().iter().map(window).collect::<Vec<_>>(),
                 "parent": parent,
                 "bytes": timeline.bytes,
                 "highestRevision": timeline.highest_revision(),
@@ -167,7 +158,7 @@ fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
     };
     let gap = |first, last| format!("no: entries {first} to {last} are missing");
     let mut before: Option<RecoveryWindow> = None;
-    for window in offered(timeline) {
+    for window in timeline.offered() {
         let first = window.first;
         if let Some(before) = before {
             row(

@@ -43,6 +43,7 @@ pub(super) static SETUP: Command = Command {
 
   prepare   before each start, as root: creates a new archive's directory, and hands the service
             its keys and the address of this host's member
+  reader    opens the private files of an upstream member for its archiver, until it is stopped
   verifies  the condition of the units that need an archive
   verified  after a verification: cleans up, and records a failure that has left no result
   boot      starts the archiver if ETCD_BACKUP_TO is set
@@ -50,7 +51,7 @@ pub(super) static SETUP: Command = Command {
   schedule  starts the timer of the verification if backups are on
   restart   does the same, and restarts the archiver if it runs",
     choices: &[
-        "prepare", "verifies", "verified", "boot", "protect", "schedule", "restart",
+        "prepare", "reader", "verifies", "verified", "boot", "protect", "schedule", "restart",
     ],
     run: Some(|invocation| Box::pin(set_up(invocation))),
     hidden: true,
@@ -83,6 +84,7 @@ async fn set_up(invocation: Invocation) -> Result<(), Failure> {
     backup::log::prefer_journal();
     let result = match invocation.text(0).as_str() {
         "prepare" => backup::prepare(),
+        "reader" => backup::serve_files(),
         // Snapshots without an archive are verified when they are saved.
         "verifies" => return reported(variable(LOCATION_VARIABLE, &[]).is_some()),
         "verified" => backup::clean_up_verification(),

@@ -20,7 +20,7 @@ pub const MARGIN: i64 = 1_000_000_000;
 
 pub(super) const FLAG: Flag = Flag::text(
     "bump-revision",
-    "amount to add to the revision (requires --mark-compacted), or auto to exceed every revision in the backups",
+    "amount to add to the revision (requires --mark-compacted), or auto to exceed every revision in the backups (default: auto for an archive, otherwise 0)",
 )
 .offering(&["auto"]);
 
@@ -30,6 +30,8 @@ pub enum Bump {
     None,
     By(u64),
     Auto,
+    /// Like `Auto`, unless the member may be a further one of a cluster that already runs.
+    Default,
     /// Like `Auto`, and also above a revision that the backups may not show.
     Above(i64),
 }
@@ -107,12 +109,16 @@ impl KnownRevisions {
 }
 
 impl Bump {
-    pub(super) fn of(invocation: &Invocation) -> Result<Self, Failure> {
+    /// `None`: no flag says.
+    pub(super) fn of(invocation: &Invocation) -> Result<Option<Self>, Failure> {
         let flags = &invocation.flags;
         let bump = match flags.text(FLAG.name).as_str() {
+            _ if !flags.is_given(FLAG.name) && !flags.is_given("mark-compacted") => {
+                return Ok(None);
+            }
             _ if !flags.is_given(FLAG.name) => Self::None,
             "auto" if flags.bool("mark-compacted") || !flags.is_given("mark-compacted") => {
-                return Ok(Self::Auto);
+                return Ok(Some(Self::Auto));
             }
             "auto" => Self::Auto,
             text => match parse_uint(text, 0) {
@@ -127,7 +133,7 @@ impl Bump {
             },
         };
         if (bump != Self::None) == flags.bool("mark-compacted") {
-            Ok(bump)
+            Ok(Some(bump))
         } else {
             Err(Failure::args(
                 "--mark-compacted required if --revision-bump > 0",
@@ -159,7 +165,7 @@ impl Bump {
                     },
                 );
             }
-            Self::Auto => {
+            Self::Auto | Self::Default => {
                 if known.highest_of_any == 0 {
                     log(Line::warn(
                         "no revisions after this snapshot are known: if the cluster has been restored since it was taken, \

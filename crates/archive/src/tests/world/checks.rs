@@ -223,7 +223,7 @@ impl World {
             invariants::check_retention(
                 &before,
                 &deleted,
-                Some(window).filter(|_| !self.has_wrong_clock),
+                (!self.has_wrong_clock).then_some(window),
             );
             self.counts.pruned += 1;
             // Nothing of a cluster that this archiver's site has never been, or been restored from.

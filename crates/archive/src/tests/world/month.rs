@@ -75,7 +75,20 @@ fn the_life_cycle_of_a_long_window_keeps_every_change_with_few_snapshots() {
         let mut world = archived_member(0, Some(24 * window_days as usize));
         let began = world.clock.now();
         world.start(0);
-        world.pass_hours(24 * days).await;
+        // The share is away for a few hours of every fifth day.
+        for day in 0..days {
+            world.pass_hours(21).await;
+            if day % 5 == 3 {
+                world.store.shared.lock().fault = StoreFault::Vanished;
+                let files = world.files();
+                world.pass_hours(2).await;
+                let (report, _) = world.processes[0].host.report.borrow().clone().unwrap();
+                assert!(report.error.contains("anished"), "{report:?}");
+                assert_eq!(world.files(), files);
+                world.store.shared.lock().fault = StoreFault::None;
+            }
+            world.pass_hours(if day % 5 == 3 { 1 } else { 3 }).await;
+        }
         let (now, files) = (world.clock.now(), world.files());
         let timeline = &world.listed().timelines[0];
         let snapshots = timeline.snapshots.len() as i64;
@@ -83,6 +96,9 @@ fn the_life_cycle_of_a_long_window_keeps_every_change_with_few_snapshots() {
         assert!(snapshots <= 24 + window_days.max(7) + 6, "{snapshots}");
         let oldest = timeline.logs[0].time.as_millisecond();
         assert!(oldest > now - (window_days + 1) * DAY - 2 * HOUR);
+        let overview = world.listed().overview(timeline.id).unwrap();
+        assert!(overview.from.as_millisecond() <= now - window_days * DAY);
+        assert_eq!(overview.gaps, []);
         assert_eq!(world.check_times(now - window_days * DAY, 20).await, 20);
         assert_eq!(
             world.problems(&files, VerificationScope::All).await,
@@ -115,6 +131,13 @@ fn the_life_cycle_of_a_long_window_keeps_every_change_with_few_snapshots() {
         world.store.shared.lock().files.remove(&lost);
         world.pass_hours(3).await;
         world.check_times(began, 40).await;
+
+        let mut logs = timeline.logs.iter().filter(|it| !it.is_idle());
+        let lost = logs.nth_back(30).unwrap();
+        world.store.shared.lock().files.remove(&lost.to_string());
+        let gaps = world.listed().overview(timeline.id).unwrap().gaps;
+        let last = gaps.last().unwrap();
+        assert!(!last.has_revisions && (last.from..=last.to).contains(&lost.time));
     });
 }
 
@@ -145,4 +168,76 @@ fn only_a_new_archive_gets_the_default_window() {
             }
         });
     }
+}
+
+#[test]
+fn only_a_timeline_with_a_proved_successor_expires() {
+    // The new cluster's ID, whether it was restored, and whether it knows from where.
+    for (cluster_id, is_restored, has_origin) in [
+        (0xa, true, true),
+        (0xb, true, true),
+        (0xa, true, false),
+        (0xa, false, false),
+    ] {
+        in_virtual_time(async {
+            let mut world = archived_member(0, Some(30));
+            let settings = world.processes[0].retention.as_mut().unwrap();
+            (settings.hours, settings.days, settings.weeks) = (Some(2), Some(1), Some(0));
+            world.start(0);
+            world.pass_hours(1).await;
+            world.processes[0].host.keep.notify_one();
+            world.pass_hours(2).await;
+            let old = world.listed().timelines[0].id;
+            let state = world.sites[0].borrow().borrow().state();
+            let members = vec![ModelMember::default()];
+            let (restore_id, first) = if is_restored { (7, state) } else { (0, EMPTY) };
+            let mut life = Life::new(cluster_id, restore_id, first, members, world.clock.now());
+            life.origin = has_origin.then_some(Origin {
+                cluster_id: 0xa,
+                restore_id: 0,
+                timeline: old.number(),
+                index: state.index,
+                revision: state.revision,
+            });
+            world.replace(0, life);
+            let periodic = |world: &World| {
+                let timeline = world.listed().timeline(old).unwrap().clone();
+                assert!(timeline.snapshots.iter().any(|it| it.is_kept));
+                timeline.logs.len() + timeline.snapshots.iter().filter(|it| !it.is_kept).count()
+            };
+            world.pass_hours(29).await;
+            assert!(periodic(&world) > 2, "it has expired within the window");
+            world.pass_hours(5).await;
+            assert_eq!(
+                periodic(&world) == 0,
+                is_restored,
+                "{:#?}",
+                world.files().keys()
+            );
+            let archive = world.open(&world.files()).await;
+            let latest = wanted(Target::Latest, None);
+            let found = archive.recover::<Model>(&latest, world.scratch.path());
+            assert_eq!(
+                found.await.unwrap().state,
+                world.sites[0].borrow().borrow().state()
+            );
+            let problems = world.problems(&world.files(), VerificationScope::All).await;
+            assert_eq!(problems, [""; 0]);
+        });
+    }
+}
+
+#[test]
+fn an_archive_is_started_without_encryption_only_if_that_is_allowed() {
+    in_virtual_time(async {
+        let mut world = archived_member(0, None);
+        for (allows_plaintext, is_written) in [(false, false), (true, true), (false, true)] {
+            let before = world.files().len();
+            world.allows_plaintext = allows_plaintext;
+            world.start(0);
+            world.pass_hours(1).await;
+            world.stop_in_order(0).await;
+            assert_eq!(world.files().len() > before, is_written);
+        }
+    });
 }

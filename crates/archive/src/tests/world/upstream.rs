@@ -42,7 +42,7 @@ impl World {
             .choose(&mut self.random)
             .unwrap();
         let before = self.upstream(process).unusable;
-        self.set_unusable(process, Some(drawn).filter(|_| before.is_none()), id);
+        self.set_unusable(process, before.is_none().then_some(drawn), id);
     }
 
     pub(super) fn set_unusable(&self, process: usize, unusable: Option<Unusable>, id: u64) {

@@ -4,9 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::archive_keys::BackupKeyError;
-use crate::backup::settings::WAL_VARIABLE;
+use crate::archive_keys::{BackupKeyError, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE};
+use crate::backup::settings::{UNENCRYPTED_VARIABLE, WAL_VARIABLE};
 use etcd_archive::storage::{LocationError, StorageError};
+use etcd_archive::{NewPlaintext, PathError};
 use etcd_cli::exit::Failure;
 
 /// The exit status on which the units restart the archiver: `EX_TEMPFAIL`.
@@ -32,6 +33,13 @@ pub(crate) enum ArchiverError {
     },
     #[error(transparent)]
     Location(#[from] LocationError),
+    #[error(
+        "{0}: set {IDENTITY_VARIABLE} and {RECIPIENTS_VARIABLE} to encrypt it, or allow that with --allow-unencrypted or \
+         {UNENCRYPTED_VARIABLE}=true"
+    )]
+    Unencrypted(#[from] NewPlaintext),
+    #[error(transparent)]
+    Record(#[from] PathError),
     /// The archive's directory or the upload queue is unusable.
     #[error(transparent)]
     Prepare(#[from] io::Error),

@@ -13,6 +13,7 @@ use super::connection::MemberConnection;
 use super::error::ArchiverError;
 use super::upstream::WalDirectory;
 use crate::backup::details::ArchiveDescription;
+use crate::backup::known_location::directory_of;
 use crate::backup::log;
 use crate::backup::member_disk::shared_disk;
 use crate::global::Spec;
@@ -38,9 +39,10 @@ pub(super) struct ArchiverHost {
     /// The last report and the last loss, each with its time.
     report: RefCell<(ReportRequest, Instant)>,
     loss: RefCell<Option<(String, Instant)>>,
-    /// Stops an archiver that saves a single snapshot.
-    once: Option<CancellationToken>,
-    /// The result of saving a single snapshot.
+    /// Whether it saves a single snapshot.
+    is_once: bool,
+    stop: CancellationToken,
+    /// The result of saving a single snapshot, or why the archiver has stopped itself.
     outcome: RefCell<Option<Result<(), ArchiverError>>>,
 }
 
@@ -49,7 +51,8 @@ impl ArchiverHost {
         spec: Spec,
         archive: ArchiveDescription,
         wal: Option<WalDirectory>,
-        once: Option<CancellationToken>,
+        is_once: bool,
+        stop: CancellationToken,
     ) -> Self {
         Self {
             spec,
@@ -58,16 +61,15 @@ impl ArchiverHost {
             notifier: Notifier::default(),
             report: RefCell::new((ReportRequest::default(), Instant::now())),
             loss: RefCell::default(),
-            once,
+            is_once,
+            stop,
             outcome: RefCell::default(),
         }
     }
 
-    /// Whether the one snapshot was saved.
-    pub(super) fn outcome(&self) -> Result<(), ArchiverError> {
-        self.outcome
-            .take()
-            .unwrap_or(Err(ArchiverError::Interrupted))
+    /// `None`: it has not stopped by itself.
+    pub(super) fn outcome(&self) -> Option<Result<(), ArchiverError>> {
+        self.outcome.take()
     }
 
     /// The archiver's health now.
@@ -88,10 +90,14 @@ impl ArchiverHost {
         (self.wal.is_some() && time.elapsed() < LOSS_SHOWN).then_some(what)
     }
 
+    fn end(&self, outcome: Result<(), ArchiverError>) {
+        self.outcome.borrow_mut().get_or_insert(outcome);
+        self.stop.cancel();
+    }
+
     fn end_once(&self, outcome: Result<(), ArchiverError>) {
-        if let Some(stop) = &self.once {
-            self.outcome.borrow_mut().get_or_insert(outcome);
-            stop.cancel();
+        if self.is_once {
+            self.end(outcome);
         }
     }
 }
@@ -107,10 +113,10 @@ impl Environment for ArchiverHost {
         let endpoint = endpoint.ok_or(etcd_client::Error::NoEndpoints)?;
         let name = nix::unistd::gethostname().unwrap_or_default();
         // A single snapshot says nothing about continuous archiving.
-        let name = self
-            .once
-            .is_none()
-            .then(|| name.to_string_lossy().into_owned());
+        let name = (!self.is_once).then(|| name.to_string_lossy().into_owned());
+        if let Some(reader) = self.wal.as_ref().and_then(|it| it.reader.as_ref()) {
+            reader.copy_files()?;
+        }
         let archive = self.archive.clone();
         let connection =
             MemberConnection::open(&self.spec, endpoint, name, archive, self.wal.clone());
@@ -118,12 +124,8 @@ impl Environment for ArchiverHost {
     }
 
     async fn shared_disk(&self) -> Option<DiskCapacity> {
-        let location = self.archive.location.trim();
-        let path = location
-            .strip_prefix("file://")
-            .unwrap_or(location)
-            .to_owned();
-        tokio::task::spawn_blocking(move || shared_disk(path.as_ref()))
+        let path = directory_of(&self.archive.location).to_owned();
+        tokio::task::spawn_blocking(move || shared_disk(&path))
             .await
             .ok()?
     }
@@ -144,7 +146,7 @@ impl Environment for ArchiverHost {
         let text = |text: &str| escape_controls(text.as_bytes()).into_owned();
         match event {
             // With one snapshot to save, the service's start ends with this process.
-            ArchiverEvent::Ready if self.once.is_some() => {}
+            ArchiverEvent::Ready if self.is_once => {}
             ArchiverEvent::Ready => self.notifier.ready(),
             ArchiverEvent::Saved(name) => {
                 log::line(Level::INFO, format_args!("saved {name}"));
@@ -164,6 +166,7 @@ impl Environment for ArchiverHost {
             ArchiverEvent::AttemptFailed(cause) => {
                 self.end_once(Err(ArchiverError::Attempt(text(cause))))
             }
+            ArchiverEvent::Refused(cause) => self.end(Err(cause.into())),
             ArchiverEvent::Notice(notice) => log::info(text(notice)),
             ArchiverEvent::Lost(what) => {
                 self.loss.replace(Some((text(what), Instant::now())));

@@ -4,10 +4,12 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -17,8 +19,10 @@ use super::host::ArchiverHost;
 use super::metrics;
 use super::upstream::WalDirectory;
 use crate::backup::details::ArchiveDescription;
+use crate::backup::known_location::{is_known_location, remember_location};
 use crate::backup::log;
 use crate::backup::member_disk::shared_disk;
+use crate::backup::reader::FileReader;
 use crate::global::Spec;
 use crate::{archive_keys, signals};
 use etcd_archive::storage::{self, Storage};
@@ -27,7 +31,7 @@ use etcd_base::disk::capacity;
 
 /// Timeout for the location at the start. A network file system that is unreachable may never
 /// respond.
-const PREPARE_MAX: Duration = Duration::from_secs(10);
+const SET_UP_MAX: Duration = Duration::from_secs(10);
 /// Interval between checks of the identity file's source.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Errors at the start that waiting does not fix.
@@ -42,17 +46,23 @@ pub(crate) struct ArchiverOptions {
     /// Replace the object store's variables in the environment.
     pub(crate) store_variables: BTreeMap<String, String>,
     pub(crate) members: Spec,
-    /// The directory for the upload queue and for downloads. `None`: a temporary one.
+    /// The directory for the upload queue and the record of the location. `None`: a temporary one.
     pub(crate) state: Option<PathBuf>,
+    /// The directory for downloads. `None`: the same.
+    pub(crate) scratch: Option<PathBuf>,
     /// The hours, days, weeks and window that are set. `None`: save one snapshot that is exempt
     /// from retention, delete nothing, and end.
     pub(crate) retention: Option<[Option<usize>; 4]>,
     pub(crate) compresses: bool,
+    /// Whether an archive in an object store may be started without encryption.
+    pub(crate) allows_unencrypted: bool,
     pub(crate) identity: Option<String>,
     /// The file that `identity` is a copy of. The archiver ends when it changes.
     pub(crate) identity_source: Option<String>,
     pub(crate) recipients: Option<String>,
     pub(crate) wal_dir: Option<String>,
+    /// Opens the private files of an upstream member. `None`: the archiver does.
+    pub(crate) reader: Option<FileReader>,
     pub(crate) metrics: Option<String>,
 }
 
@@ -87,9 +97,17 @@ pub(crate) async fn archive(
     // What it writes is as secret as the database.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     let (retried, retries) = watch::channel(String::new());
-    let store = open_store(&options, retried).await?;
+    let store = open_store(&options, retried)?;
+    let state = options.state.clone();
+    let setting_up = set_up(store.clone(), options.location.clone(), state, is_once);
+    let mut setting_up = pin!(setting_up.fuse());
+    if let Ok(result) = tokio::time::timeout(SET_UP_MAX, &mut setting_up).await {
+        result?;
+    }
+    let allows_plaintext = options.allows_unencrypted || !storage::is_bucket(&options.location);
 
-    let scratch = options.state.clone().unwrap_or_else(std::env::temp_dir);
+    let scratch = options.scratch.or(options.state.clone());
+    let scratch = scratch.unwrap_or_else(std::env::temp_dir);
     let temporary;
     let (spool, directory) = match options.state.as_deref().filter(|_| !is_once) {
         Some(state) => (spool(&state.join("queue"), true).await?, state),
@@ -100,6 +118,7 @@ pub(crate) async fn archive(
     };
     let wal = options.wal_dir.map(|path| WalDirectory {
         path: path.into(),
+        reader: options.reader.clone(),
         role_marker: encryption
             .is_none()
             .then(|| directory.join("encryption-required")),
@@ -109,8 +128,8 @@ pub(crate) async fn archive(
         keys: encryption.as_ref().map(Encryption::keys),
         state: options.state.clone(),
     };
-    let once = is_once.then(|| stop.clone());
-    let host = Rc::new(ArchiverHost::new(options.members, description, wal, once));
+    let host = ArchiverHost::new(options.members, description, wal, is_once, stop.clone());
+    let host = Rc::new(host);
     let retention = |[hours, days, weeks, window_hours]: [Option<usize>; 4]| RetentionSettings {
         owner: owner(options.state.as_deref()),
         hours,
@@ -126,6 +145,7 @@ pub(crate) async fn archive(
         scratch,
         retention: options.retention.map(retention),
         encryption,
+        allows_plaintext,
         compresses_snapshots: options.compresses,
     };
 
@@ -141,7 +161,7 @@ pub(crate) async fn archive(
     let must_restart = Cell::new(false);
     let key_changes = async {
         if let Some((copy, source)) = options.identity.zip(options.identity_source) {
-            changed(copy.as_ref(), source.as_ref()).await;
+            changed(copy.as_ref(), source.as_ref(), options.reader.as_ref()).await;
             log::info(format_args!("{source} has changed; restarting"));
             must_restart.set(!stop.is_cancelled());
             stop.cancel();
@@ -155,13 +175,16 @@ pub(crate) async fn archive(
         }
     };
     let is_complete = tokio::select! {
+        Err(error) = setting_up => return Err(error),
         () = serving => true,
         () = key_changes => true,
         archived = Box::pin(archiver.run(stop.clone(), &keep)) => archived?,
         () = reloads => true,
     };
-    if is_once {
-        host.outcome()
+    if let Some(outcome) = host.outcome() {
+        outcome
+    } else if is_once {
+        Err(ArchiverError::Interrupted)
     } else if must_restart.get() {
         Err(ArchiverError::KeyChanged)
     } else if is_complete {
@@ -187,7 +210,7 @@ fn check(options: &ArchiverOptions) -> Result<Option<Encryption>, ArchiverError>
 }
 
 /// `retried` gets the causes of the requests that the store repeats.
-async fn open_store(
+fn open_store(
     options: &ArchiverOptions,
     retried: watch::Sender<String>,
 ) -> Result<Arc<dyn Storage>, ArchiverError> {
@@ -195,11 +218,37 @@ async fn open_store(
     let replaced = options.store_variables.iter();
     let replaced = replaced.map(|(name, value)| (name.into(), value.into()));
     let variables = std::env::vars_os().chain(replaced).collect();
-    let store = storage::open_with(&options.location, variables, notice)?;
-    match tokio::time::timeout(PREPARE_MAX, store.prepare()).await {
-        Ok(Err(error)) if MISTAKES.contains(&error.kind()) => Err(error.into()),
-        _ => Ok(store),
+    Ok(storage::open_with(&options.location, variables, notice)?)
+}
+
+/// Creates the location, unless this archiver has used it before. Only fails for a mistake.
+async fn set_up(
+    store: Arc<dyn Storage>,
+    location: String,
+    state: Option<PathBuf>,
+    is_once: bool,
+) -> Result<(), ArchiverError> {
+    let is_known = |state: &PathBuf| is_known_location(state, &location);
+    if !state.as_ref().map_or(Ok(false), is_known)? {
+        while let Err(error) = store.create().await {
+            if MISTAKES.contains(&error.kind()) {
+                return Err(error.into());
+            }
+            // On a full disk, an existing archive gets no marker until retention has made room.
+            if store.require_location().await.is_ok() {
+                break;
+            }
+            log::warn(format_args!("cannot create {error}; trying again"));
+            tokio::time::sleep(SET_UP_MAX).await;
+        }
     }
+    if let Some(state) = state.filter(|_| !is_once)
+        && let Err(error) = remember_location(&state, &location)
+    {
+        // An archiver on a full disk still frees space, and uploads.
+        log::warn(error);
+    }
+    Ok(())
 }
 
 fn unusable(path: &Path) -> impl Fn(io::Error) -> ArchiverError {
@@ -222,22 +271,31 @@ fn owner(state: Option<&Path>) -> String {
 
 /// Returns once a copy is outdated. Only root can read the source, so a new copy takes a restart of
 /// the service.
-async fn changed(copy: &Path, source: &Path) {
-    if let Err(error) = source.metadata() {
+async fn changed(copy: &Path, source: &Path, reader: Option<&FileReader>) {
+    let of_source = || match reader {
+        Some(reader) => reader.file(source)?.metadata(),
+        None => source.metadata(),
+    };
+    if let Err(error) = of_source() {
         log::warn(format_args!(
-            "cannot watch {} ({error}): after changing it, run systemctl restart etcd-backup",
+            "cannot watch {} ({error}): after changing it, restart this service",
             source.display()
         ));
     }
-    let time = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
-    while time(copy).zip(time(source)).is_none_or(|(a, b)| a == b) {
+    let times = || {
+        Some((
+            copy.metadata().ok()?.modified().ok()?,
+            of_source().ok()?.modified().ok()?,
+        ))
+    };
+    while times().is_none_or(|(a, b)| a == b) {
         tokio::time::sleep(KEY_CHECK_INTERVAL).await;
     }
 }
 
 async fn spool(path: &Path, is_durable: bool) -> Result<Spool, ArchiverError> {
     let storage = storage::open(&path.to_string_lossy(), &[], Arc::new(|_| {}))?;
-    storage.prepare().await?;
+    storage.create().await?;
     let path = path.to_owned();
     let free_bytes = move || {
         let disk = capacity(&path).map_err(unusable(&path))?;

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use tonic::{Code, Status};
 
 use super::calls::{SourceError, soon};
+use crate::backup::reader::FileReader;
 use etcd_archive::{UnusableWal, UpstreamMember, check_wal};
 use etcd_base::disk::{Disk, RealDisk};
 use etcd_base::pb::archivepb::FollowRequest;
@@ -32,6 +33,7 @@ const ROLE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) struct WalDirectory {
     pub(super) path: PathBuf,
+    pub(super) reader: Option<FileReader>,
     /// A file that exists once an entry or a snapshot has shown the role that requires encryption.
     /// `None`: the archive is encrypted.
     pub(super) role_marker: Option<PathBuf>,
@@ -50,6 +52,7 @@ pub async fn check_upstream(
 ) -> Result<Result<Metadata, UnusableWal>, BoxError> {
     let directory = WalDirectory {
         path: wal_dir.to_owned(),
+        reader: None,
         role_marker: None,
     };
     check_wal(&UpstreamConnection { client, directory }).await
@@ -137,7 +140,11 @@ impl UpstreamMember for UpstreamConnection {
     }
 
     fn wal(&self) -> (Arc<dyn Disk>, PathBuf) {
-        (Arc::new(RealDisk), self.directory.path.clone())
+        let path = self.directory.path.clone();
+        match self.directory.reader.clone() {
+            Some(reader) => (Arc::new(reader), path),
+            None => (Arc::new(RealDisk), path),
+        }
     }
 
     async fn admit(&self, entries: &[Entry]) -> Result<(), BoxError> {

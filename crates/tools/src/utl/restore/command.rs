@@ -1,6 +1,9 @@
 //! `etcdutl snapshot restore`: its flags and output.
 
+use std::io::Write;
+
 use super::create::restore;
+use super::exchange::MemberPaths;
 use super::options::{DataFormat, RestoreOptions, RestorePoint};
 use super::other_members;
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
@@ -59,9 +62,9 @@ pub(crate) static COMMAND: Command = Command {
         ),
         Flag::text(
             "format",
-            "format of the data directory: native for this server, go for upstream etcd",
+            "format of the data directory: native for this server, or go, which upstream etcd opens too \
+             (default: go for the archive of an upstream member, otherwise native)",
         )
-        .or("native")
         .offering(&["native", "go"])
         .beyond(),
         Flag::bool(
@@ -84,13 +87,21 @@ pub(crate) static COMMAND: Command = Command {
 };
 
 async fn run(invocation: &Invocation) -> Result<(), Failure> {
-    let bump = Bump::of(invocation)?;
+    let given_bump = Bump::of(invocation)?;
     let archive = archive(invocation)?;
     let is_archived = archive.is_some();
+    // Clients may have seen later revisions even than an archive's last. Scripts that restore a
+    // file rely on etcd's behavior.
+    let bump = given_bump.unwrap_or(if is_archived {
+        Bump::Default
+    } else {
+        Bump::None
+    });
     let flags = &invocation.flags;
     let format = match flags.text("format").as_str() {
-        "native" => DataFormat::Native,
-        "go" => DataFormat::Upstream,
+        _ if !flags.is_given("format") => None,
+        "native" => Some(DataFormat::Native),
+        "go" => Some(DataFormat::Upstream),
         other => {
             let other = quote(other);
             let message =
@@ -130,6 +141,15 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     // The same flags give the same result everywhere otherwise, and etcd prints nothing.
     if is_archived || bump == Bump::Auto {
         other_members::print(invocation, &restored)?;
+    }
+    let own = MemberPaths::of_host().filter(|it| is_archived || it.has_separate_wal());
+    let restored = MemberPaths {
+        member: Some(restored.member_dir),
+        wal: restored.wal_dir,
+    };
+    // Scripts take the commands on standard output for those of the other hosts.
+    if let Some(steps) = own.and_then(|it| it.steps(&restored)) {
+        writeln!(std::io::stderr(), "{steps}")?;
     }
     Ok(())
 }

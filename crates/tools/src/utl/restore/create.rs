@@ -42,7 +42,8 @@ use crate::utl::{diagnosis, restore_id, upstream_member};
 
 /// Creates the data directory of a member. It blocks, except while it waits for an archive.
 pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> {
-    let (bump, is_upstream) = (options.bump, options.format == DataFormat::Upstream);
+    let bump = options.bump;
+    let mut is_upstream = options.format == Some(DataFormat::Upstream);
     let new_cluster = bootstrap::new_cluster(
         &options.name,
         &options.initial_cluster,
@@ -122,6 +123,16 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
         create_dir_all(&*disk, &scratch).map_err(|error| path_error("mkdir", &scratch, &error))?;
         let located = source.locate(&scratch).await;
         let located = located.map_err(|failure| failure.message.unwrap_or_default())?;
+        if options.format.is_none() {
+            is_upstream = source.is_upstream(located.origin).await?;
+        }
+        // The archive then has higher revisions than it had for the other members.
+        let has_run = located.restored_as.contains(&new_cluster.cluster_id);
+        if bump == Bump::Default && has_run && new_cluster.members.len() > 1 {
+            return Err("a cluster with these members and this token was already restored from this point. For a further \
+                 member of it, run the command that the first restore has printed. To replace it, add --bump-revision=auto"
+                .into());
+        }
         let content = match (located.replay, copy) {
             (Some(replay), _) => Content::Archive(Box::new(replay)),
             (None, Some(copy)) => Content::Snapshot(as_snapshot(&copy.frozen, &scratch)?),
@@ -223,6 +234,13 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
     Ok(RestoreResult {
         point,
         revision_bump,
+        format: if is_upstream {
+            DataFormat::Upstream
+        } else {
+            DataFormat::Native
+        },
+        wal_dir: std::path::absolute(&directories.wal)?,
+        member_dir,
         others,
         recovered,
         shortfall,

@@ -11,6 +11,7 @@
 mod check;
 mod command;
 mod create;
+mod exchange;
 mod options;
 mod other_members;
 mod source;

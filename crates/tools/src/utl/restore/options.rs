@@ -50,7 +50,8 @@ pub struct RestoreOptions {
     /// Empty: inside the data directory.
     pub wal_dir: String,
     pub bump: Bump,
-    pub format: DataFormat,
+    /// `None`: that of the archived member, or this server's for a snapshot file.
+    pub format: Option<DataFormat>,
     pub skip_hash_check: bool,
     pub omit_damaged: bool,
     pub disable_auth: bool,
@@ -66,6 +67,9 @@ pub struct RestoreResult {
     pub point: RestorePoint,
     /// What was added to the revision.
     pub revision_bump: u64,
+    pub format: DataFormat,
+    pub member_dir: PathBuf,
+    pub wal_dir: PathBuf,
     pub others: Vec<Member>,
     /// The revision in the archive, and when the cluster had it.
     pub recovered: Option<(i64, Timestamp)>,

@@ -1,6 +1,6 @@
 //! The commands with which the other members of a cluster restore exactly what the first one did.
 
-use super::options::{RestorePoint, RestoreResult};
+use super::options::{DataFormat, RestorePoint, RestoreResult};
 use crate::archive_keys::{IDENTITY, identity_argument};
 use crate::backup::LOCATION_VARIABLE;
 use crate::print::say;
@@ -56,6 +56,11 @@ pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result
             format!("--bump-revision={bump}"),
             "--mark-compacted".to_owned(),
         ]);
+    } else {
+        shared.push("--bump-revision=0".to_owned());
+    }
+    if restored.format == DataFormat::Upstream && !flags.is_given("format") {
+        shared.push("--format=go".to_owned());
     }
     let given = SHARED.iter().filter(|name| flags.is_given(name));
     shared.extend(given.map(|name| format!("--{name}={}", flags.text(name))));

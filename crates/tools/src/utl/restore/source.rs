@@ -12,10 +12,10 @@ use crate::latest_state::{ARCHIVER_LAG_MAX, MemberRevision, reachable_members};
 use crate::recovery_flags;
 use crate::utl::bump::{KnownRevisions, MARGIN};
 use etcd_archive::{
-    Archive, Name, Recovered, RecoveryOptions, Replay, Replayed, SnapshotName, Target,
+    Archive, FileError, Name, Recovered, RecoveryOptions, Replay, Replayed, SnapshotName, Target,
 };
 use etcd_base::secrets::without_secrets;
-use etcd_base::types::Origin;
+use etcd_base::types::{ClusterId, Origin};
 use etcd_cli::exit::Failure;
 use etcd_platform::logging::{Line, log};
 
@@ -43,6 +43,8 @@ pub(crate) struct Located {
     pub(crate) point: RestorePoint,
     pub(crate) recovered: Option<(i64, Timestamp)>,
     pub(crate) shortfall: Option<String>,
+    /// The clusters that were restored from the same point, and have archived since.
+    pub(crate) restored_as: Vec<ClusterId>,
 }
 
 impl RestoreSource {
@@ -89,6 +91,14 @@ impl RestoreSource {
         }
     }
 
+    /// Whether a point is in the archive of an upstream member.
+    pub(crate) async fn is_upstream(&self, origin: Option<Origin>) -> Result<bool, FileError> {
+        match (self, origin) {
+            (Self::Archive { archive, .. }, Some(origin)) => archive.is_of_upstream(origin).await,
+            _ => Ok(false),
+        }
+    }
+
     /// Needs the directory for itself.
     pub(crate) async fn locate(&self, scratch: &Path) -> Result<Located, Failure> {
         let (location, archive, wanted, members) = match self {
@@ -117,12 +127,19 @@ impl RestoreSource {
             shortfall = Some(reason);
         }
         let exact = found.is_last.then_some(revision);
+        let point = Some((found.snapshot.timeline, index, revision));
+        let forks = archive
+            .catalog
+            .timelines
+            .iter()
+            .filter(|it| it.parent() == point);
         Ok(Located {
             known: KnownRevisions::of_archive(&archive.catalog, found.snapshot.timeline, exact),
             origin: Some(origin(&found.snapshot, index, revision)),
             point: fixed_point(location, wanted.target, &found, shortfall.is_none()),
             recovered: Some((revision, found.time)),
             shortfall,
+            restored_as: Vec::from_iter(forks.map(|it| it.id.cluster_id)),
             replay: Some(found.state),
         })
     }
@@ -137,6 +154,7 @@ async fn locate_file(path: &Path) -> Result<Located, Failure> {
         point: RestorePoint::File(file.clone().into()),
         recovered: None,
         shortfall: None,
+        restored_as: Vec::new(),
     };
     // It may be a file of an archive in a directory.
     let root = Path::new(&file).ancestors().nth(2);

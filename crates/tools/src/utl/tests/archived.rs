@@ -122,9 +122,16 @@ impl Written {
     fn restore(&self, flags: &str) -> Result<(i64, usize), String> {
         let target = self.directory.path().join("restored");
         let _ = fs::remove_dir_all(&target);
-        let line =
-            format!("snapshot restore --format=go --from=$/archive --data-dir=$/restored {flags}");
-        let restored = call(&self.directory, line.trim_end());
+        let bump = if flags.contains("--bump-revision") {
+            ""
+        } else {
+            "--bump-revision=0"
+        };
+        let line = format!(
+            "snapshot restore --format=go --from=$/archive --data-dir=$/restored {flags} {bump}"
+        );
+        let line = Vec::from_iter(line.split_whitespace()).join(" ");
+        let restored = call(&self.directory, &line);
         restored.map_err(|failure| failure.message.unwrap_or_default())?;
         assert_eq!(
             RealDisk.names(&target.join("member")).unwrap(),

@@ -16,7 +16,7 @@ etcdctl member replace: peer-urls force drop-v2-keys
 etcdctl quota set: bytes history-bytes keys
 etcdctl restore: prefix exact-key kubernetes-namespace kubernetes-prefix at revision from timeline accept-earlier identity allow-unencrypted snapshot delete-newer \
     expired-leases dry-run yes
-etcdctl snapshot archive: window keep-hourly keep-daily keep-weekly once compress identity recipients identity-source wal-dir metrics
+etcdctl snapshot archive: window keep-hourly keep-daily keep-weekly once compress identity recipients allow-unencrypted identity-source wal-dir metrics
 etcdctl snapshot report: snapshot-age forget archiver recovery-key-unverified location encrypted
 etcdctl snapshot restore: data-dir wal-dir initial-cluster initial-cluster-token initial-advertise-peer-urls name skip-hash-check \
     initial-memory-map-size bump-revision mark-compacted

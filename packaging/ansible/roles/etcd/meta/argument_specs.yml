@@ -19,6 +19,7 @@ argument_specs:
           location: {description: "A shared directory, or an s3://, gs:// or az:// URL.", type: str}
           credentials: {description: "The store's variables, such as AWS_ACCESS_KEY_ID.", type: raw}
           recovery_keys: {description: Public age keys. With them the archive is encrypted., type: list, elements: str}
+          allow_unencrypted: {description: Permits a new archive in an object store without recovery keys., type: bool}
       etcd_applications:
         description: The applications that get a user, permissions and credentials.
         type: list

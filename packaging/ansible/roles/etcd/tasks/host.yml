@@ -78,6 +78,7 @@
   vars:
     _etcd_arguments: >-
       {{ ['cluster', 'init'] + _etcd_identity + (['--backup-to=' ~ _etcd_backup.location] if _etcd_backup else [])
+         + (['--allow-unencrypted'] if _etcd_allows_unencrypted and not _etcd_backup.recovery_keys | default([], true) else [])
          + _etcd_backup.recovery_keys | default([], true) | map('regex_replace', '^', '--backup-recipient=') }}
   when: not _etcd_is_dry_run or _etcd_stage == '4 update'
 

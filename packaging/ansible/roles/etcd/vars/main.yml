@@ -2,6 +2,7 @@
 # Lists and dictionaries are not in defaults/, where they would override the defaults of a role that includes this one.
 _etcd_settings: "{{ etcd_settings | default({}, true) }}"
 _etcd_backup: "{{ etcd_backup | default({}, true) }}"
+_etcd_allows_unencrypted: "{{ _etcd_backup.allow_unencrypted | default(false) | bool }}"
 _etcd_replace: "{{ etcd_replace | default({}, true) }}"
 _etcd_applications: "{{ etcd_applications | default([], true) }}"
 _etcd_settings_file: /etc/etcd/config/ansible.conf
