@@ -153,6 +153,7 @@ fn archiver_with(
         .args(arguments)
         .arg(format!("--endpoints={}", endpoints.join(",")))
         .env("STATE_DIRECTORY", scratch)
+        .env("ETCD_BACKUP_ALLOW_UNENCRYPTED", "true")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log.expect("log"))
@@ -204,6 +205,8 @@ fn state(data_dir: &Path) -> State {
             state.insert(text(&pair.key), text(&pair.value))
         };
     }
+    // The record that raises the revision has no key.
+    state.remove("");
     state
 }
 

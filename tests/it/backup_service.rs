@@ -543,3 +543,21 @@ fn an_archiver_sends_its_warnings_to_the_socket_of_the_journal() {
     assert!(entry.contains("trying again"), "{entry:?}");
     assert_eq!(host.read("stream"), "");
 }
+
+#[test]
+fn no_snapshot_is_saved_in_place_of_a_directory_that_has_vanished() {
+    let (endpoint, _calls) = snapshot_server(snapshot(true));
+    for line in ["etcd-backup", "etcd-backup --now", "etcd-backup state/"] {
+        let host = BackupHost::new(&endpoint);
+        host.expect(0, line, &[]);
+        // A job may move the snapshots away.
+        host.expect(0, "rm state/etcd-*", &[]);
+        host.expect(0, line, &[]);
+        host.expect(0, "mv private unmounted; mkdir private", &[]);
+        let said = host.expect(1, line, &[]);
+        assert!(said.contains("have vanished"), "{said}");
+        assert_eq!(host.counts()[0], 0);
+        host.write("state/.etcd-backups", "");
+        host.expect(0, line, &[]);
+    }
+}

@@ -81,7 +81,7 @@ pub use log_file::ArchivedEntry;
 pub use log_file::pack;
 #[cfg(any(test, feature = "test-support"))]
 pub use name::LogName;
-pub use name::{Name, SnapshotName, TimelineId};
+pub use name::{MARKER, Name, SnapshotName, TimelineId};
 pub use overview::{Overview, WindowGap};
 pub use policy::{RetentionSettings, describe, loss, policy_of};
 pub use reader::{LogReadResult, read};

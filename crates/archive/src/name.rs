@@ -8,6 +8,7 @@
 //!   etcd-TIME-parent-TIMELINE-entryI-revR.txt
 //!   etcd-TIME-replaces-TIMELINE.txt
 //! verified-KEY.txt
+//! .etcd-backups
 //! ```
 //!
 //! An encrypted snapshot or log file has `-kKEY.KEY…` before its extension and `.age` after it, and
@@ -28,6 +29,8 @@ use super::key_id::KeySet;
 use super::position::{Digest, LogPosition};
 use etcd_base::types::{ClusterId, RestoreId};
 
+/// An empty file that identifies a directory for backups even while that has none.
+pub const MARKER: &str = ".etcd-backups";
 /// How times are written, always in UTC.
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 /// Larger indexes and revisions are not ours, and would overflow.

@@ -195,7 +195,7 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
     assert!(it.etcdctl(&[], &["get", "b"]).unwrap().contains(MARKER));
 
     // The archive key proves nothing about the recovery keys.
-    let records = || fs::read_dir(&archive).unwrap().count() - 2;
+    let records = || fs::read_dir(&archive).unwrap().count() - 3;
     etcdutl(&keys(""), &["backup", "verify", &from]).unwrap();
     assert_eq!(records(), 0);
     etcdutl(&[], &["backup", "verify", &from, &new]).unwrap();
@@ -242,6 +242,8 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
     let timeline = || it.files(".db.age")[0].parent().unwrap().to_owned();
     let before = timeline();
     fs::rename(&archive, it.path("old")).unwrap();
+    fs::create_dir(&archive).unwrap();
+    fs::write(it.path("archive/.etcd-backups"), "").unwrap();
     stop(it.start_archiver(&keys(&second)));
     assert_ne!(timeline(), before);
 }

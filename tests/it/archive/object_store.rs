@@ -103,6 +103,20 @@ fn a_bucket_behaves_like_a_directory() {
     let log = || fs::read_to_string(scratch.join("log")).unwrap_or_default();
     let from = format!("--from={place}");
     let changes = || etcdutl(&variables, &["log", &from, "--key=k"]).unwrap_or_default();
+    let unasked = || {
+        let mut once = command(env!("CARGO_BIN_EXE_etcdctl"), &variables);
+        once.args([
+            "snapshot",
+            "archive",
+            place,
+            "--once",
+            "--endpoints",
+            &member.endpoint,
+        ]);
+        once.capture().into_result()
+    };
+    let refused = unasked().expect_err("plaintext");
+    assert!(refused.contains("--allow-unencrypted"), "{refused}");
     let running = archiver(&variables, &endpoints, place, &scratch);
     until("a snapshot", || log().contains("saved "));
     stop(running);
@@ -123,6 +137,7 @@ fn a_bucket_behaves_like_a_directory() {
         assert_eq!((restored.len(), restored["k"].as_str()), (18, expected));
         assert_eq!(restored["large7"], large);
     }
+    unasked().expect("an existing archive continues");
     let verified = etcdutl(&variables, &["backup", "verify", &from]).expect("verified");
     assert!(verified.contains("restored revision 20"), "{verified}");
 

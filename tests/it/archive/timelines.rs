@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::{MetadataExt, chown};
 
+use etcd_base::disk::RealDisk;
+
 use super::*;
 
 fn put(member: &Member, key: &str) {
@@ -124,6 +126,44 @@ fn each_restore_of_the_same_point_starts_a_timeline() {
     }
     assert_eq!(histories[3]["highestRevision"], 2_000_000_001);
 
+    // A further member of a cluster that already runs would get another revision than the others.
+    let further = |token: &str, flags: &[&str]| {
+        let data = tempfile::tempdir().expect("temporary directory");
+        let data_dir = format!("--data-dir={}", data.path().display());
+        let token = format!("--initial-cluster-token={token}");
+        let cluster = "--initial-cluster=default=http://localhost:2380,b=http://localhost:2480";
+        let restore = [
+            "snapshot",
+            "restore",
+            &archive,
+            "--revision=2",
+            &data_dir,
+            &token,
+            cluster,
+        ];
+        let printed = etcdutl(&[], &[&restore[..], flags].concat())?;
+        let metadata = etcd_storage::wal::metadata(&RealDisk, &data.path().join("member/wal"));
+        Ok::<_, String>((printed, metadata.expect("log").cluster_id))
+    };
+    let (printed, cluster_id) = further("a", &["--bump-revision=0"]).expect("restored");
+    assert!(printed.contains(" --bump-revision=0 "), "{printed}");
+    let parent = histories[0]["id"].as_str().expect("ID");
+    let link = files(&directory.path().join("archive"), ".txt").remove(0);
+    assert!(
+        link.to_string_lossy()
+            .contains(&format!("-parent-{parent}-"))
+    );
+    let running = directory
+        .path()
+        .join(format!("archive/{cluster_id}-1-t1.00000001"));
+    fs::create_dir(&running).expect("directory");
+    fs::copy(&link, running.join(link.file_name().expect("name"))).expect("copy");
+    let refused = further("a", &[]).expect_err("a further member");
+    assert!(refused.contains("already restored"), "{refused}");
+    further("a", &["--bump-revision=auto"]).expect("a replacement");
+    further("b", &[]).expect("another cluster");
+    fs::remove_dir_all(running).expect("remove");
+
     let asked = restored(&[], &archive, &["--revision=3"]).expect_err("ambiguous");
     assert_eq!(asked.matches("--timeline=").count(), 3, "{asked}");
     let chain = format!("--chain={}", histories[1]["id"].as_str().expect("ID"));
@@ -170,14 +210,7 @@ fn the_commands_printed_for_other_members_restore_the_same_state() {
         "--name=a",
         "--initial-advertise-peer-urls=http://127.0.0.1:1",
     ];
-    let restore = [
-        "snapshot",
-        "restore",
-        &from,
-        &data_dir,
-        cluster,
-        "--bump-revision=auto",
-    ];
+    let restore = ["snapshot", "restore", &from, &data_dir, cluster];
     let printed = etcdutl(&[], &[&restore[..], &own].concat()).expect("restored");
     let owner = |path: &Path| path.metadata().expect("metadata").uid();
     assert_eq!(owner(&data.join("member/state.redb")), owner(&data));

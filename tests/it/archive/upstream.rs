@@ -436,16 +436,20 @@ fn the_other_members_restore_the_same_entry_whatever_its_time() {
             "restore",
             &archiver.flag(),
             &at,
-            "--format=go",
             &data_dir,
             cluster,
         ];
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+        command.env("ETCD_BACKUP_WAL_DIR", "/fast/wal");
         let printed = command.args(restore).output().unwrap();
         let printed = String::from_utf8([printed.stdout, printed.stderr].concat()).unwrap();
         assert!(
             printed.contains(" --index=") && !printed.contains(" --at="),
             "{printed}"
         );
+        for expected in [" --format=go ", " --mark-compacted ", "mv /fast/wal/*.wal "] {
+            assert!(printed.contains(expected), "{printed}");
+        }
+        assert_eq!(state(&directory.path().join("data"))["a"], "1");
     });
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use etcd_harness::until;
 use serde_json::Value;
 
 use super::host::{Host, text};
@@ -178,4 +179,45 @@ fn the_latest_state_includes_the_writes_of_every_member() {
     assert_eq!(value(&b), "");
     b.systemctl("stop etcd.service");
     assert_eq!(b.etcd(command)["changed"], false);
+}
+
+#[test]
+fn a_location_that_has_vanished_is_reported_and_not_created_again() {
+    let a = Host::new("a");
+    let (share, aside) = (a.path("srv/share"), a.path("srv/unmounted"));
+    let init = format!("{INIT} --backup-to {}/etcd", share.display());
+    a.etcd(&init);
+    let status = a.etcd("archiver status");
+    assert!(status["window"]["to"].is_string(), "{status}");
+    assert_eq!(status["verification"], Value::Null);
+
+    a.systemctl("stop etcd-backup.service");
+    fs::rename(&share, &aside).unwrap();
+    fs::create_dir(&share).unwrap();
+    for command in ["archiver status", &init] {
+        a.rejects(command, "have vanished");
+    }
+    a.systemctl("start etcd-backup.service");
+    let revision = put(&a, "queued");
+    let log = || fs::read_to_string(a.path("run/etcd-backup.service.log")).unwrap();
+    until("the failure", || log().contains("have vanished"));
+    assert_eq!(share.read_dir().unwrap().count(), 0);
+
+    fs::rename(&aside, &share).unwrap();
+    let restore = format!("cluster restore --revision {revision} --dry-run");
+    until("the upload", || a.run(&restore).status.success());
+}
+
+#[test]
+fn the_status_fails_for_a_stale_archive() {
+    let a = Host::new("a");
+    let archive = a.path("srv/archive/a-0");
+    fs::create_dir_all(&archive).unwrap();
+    fs::write(archive.join("etcd-20200101T000000Z-rev1-entry1.db"), "x").unwrap();
+    let settings = format!(
+        "ETCD_BACKUP_TO={}\nETCD_BACKUP_WAL_DIR=/missing\n",
+        path(&a, "srv/archive")
+    );
+    fs::write(a.path("etc/etcd/backup.conf"), settings).unwrap();
+    a.rejects("archiver status", "the archive is stale");
 }

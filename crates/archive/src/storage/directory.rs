@@ -493,7 +493,7 @@ mod tests {
             assert_eq!(archive.path.exists(), is_mount_point);
         }
         // The archives of 0.7.0 have no marker.
-        fs::remove_file(aside.join(crate::storage::MARKER)).unwrap();
+        fs::remove_file(aside.join(crate::MARKER)).unwrap();
         fs::remove_dir_all(&archive.path).unwrap();
         fs::rename(&aside, &archive.path).unwrap();
         archive.put("a-0/y", Bytes::new()).await.unwrap();

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 
-use super::marker::VanishedLocation;
 use super::response::ErrorResponse;
 use crate::encryption::DecryptionError;
+use crate::name::MARKER;
+use etcd_platform::diagnostic::shell_word;
 use etcd_platform::tls::TlsError;
 
 /// Why an operation failed, by what that says about the file.
@@ -54,6 +55,19 @@ pub enum AccessError {
     Undeletable(io::Error),
     #[error(transparent)]
     Bucket(#[from] BucketError),
+}
+
+/// A directory for backups has neither its marker nor a backup.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", escaped(&vanished(&.0.to_string_lossy())))]
+pub struct VanishedLocation(pub(super) PathBuf);
+
+fn vanished(directory: &str) -> String {
+    let word = shell_word(directory);
+    format!(
+        "the backups in {directory} have vanished: mount their file system. If they are gone for good, start anew with mkdir -p \
+         {word} && touch {word}/{MARKER}, and then restart the service"
+    )
 }
 
 /// Why a location cannot be opened.

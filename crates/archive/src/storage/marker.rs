@@ -3,28 +3,12 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::error::escaped;
-use crate::name::is_timeline;
+use super::error::VanishedLocation;
+use crate::name::{MARKER, is_timeline};
 use crate::retention_record::RetentionRecord;
 use etcd_base::disk::sync_parent;
-use etcd_platform::diagnostic::shell_word;
-
-/// An empty file that identifies a directory for backups even while that has none.
-pub const MARKER: &str = ".etcd-backups";
-
-#[derive(Debug, thiserror::Error)]
-#[error("{}", escaped(&vanished(&.0.to_string_lossy())))]
-pub struct VanishedLocation(PathBuf);
-
-fn vanished(directory: &str) -> String {
-    let word = shell_word(directory);
-    format!(
-        "the backups in {directory} have vanished: mount their file system. If they are gone for good, start anew with mkdir -p \
-         {word} && touch {word}/{MARKER}, and then restart the service"
-    )
-}
 
 /// Durably marks an existing directory.
 pub fn mark(directory: &Path) -> io::Result<()> {

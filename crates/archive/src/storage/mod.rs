@@ -29,9 +29,9 @@ use std::sync::Arc;
 pub use conditional::{ConditionalBucket, ObjectVersion};
 pub(crate) use decrypting::Decrypting;
 pub use directory::{ScratchDirectory, scratch_in};
-pub use error::{AccessError, BucketError, LocationError, StorageError};
+pub use error::{AccessError, BucketError, LocationError, StorageError, VanishedLocation};
 pub use interface::{RetryNotice, Storage};
-pub use marker::{MARKER, VanishedLocation, check_marked, mark};
+pub use marker::{check_marked, mark};
 
 use etcd_base::secrets::without_secrets;
 

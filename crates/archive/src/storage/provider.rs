@@ -201,7 +201,7 @@ fn google(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClie
         BaseUrl => Syntax::Endpoint,
         BearerToken => Syntax::Word,
         ServiceAccountKey => Syntax::Document,
-        SkipSignature | Client(ClientConfigKey::AllowHttp) => Syntax::Boolean,
+        DisableBulkDelete | SkipSignature | Client(ClientConfigKey::AllowHttp) => Syntax::Boolean,
         _ => Syntax::Line,
     })?;
     // The crate reads these itself.
@@ -219,6 +219,8 @@ fn google(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClie
     check_bucket(url, false)?;
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_url(url)
+        // Batches use another API, whose errors `failure.rs` does not know.
+        .with_disable_bulk_delete(true)
         .with_retry(no_retries())
         .with_http_connector(connector(&GOOGLE, variables, None, stall));
     let path = variables::read(variables, "SERVICE_ACCOUNT", Syntax::Line)?;

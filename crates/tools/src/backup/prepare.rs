@@ -21,8 +21,8 @@ use super::settings::{
     state_directory,
 };
 use crate::archive_keys::{IDENTITY_VARIABLE, variable};
-use etcd_archive::PathError;
-use etcd_archive::storage::{MARKER, check_marked};
+use etcd_archive::storage::check_marked;
+use etcd_archive::{MARKER, PathError};
 use etcd_base::go::escape_controls;
 use etcd_config::replacement::Installation;
 use etcd_config::{Config, host_root};

@@ -205,12 +205,16 @@ fn a_replayed_database_is_equivalent_to_a_restored_snapshot() {
     let line = "snapshot restore --from=$/archive --data-dir=$/native --name=new \
                 --initial-cluster=new=http://new:2380 --initial-advertise-peer-urls=http://new:2380";
     let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
-    for (flags, revision) in [("", 100), (" --bump-revision=50 --mark-compacted", 150)] {
+    for (flags, revision) in [
+        (" --bump-revision=0", 100),
+        (" --bump-revision=50 --mark-compacted", 150),
+        ("", 2_000_000_000),
+    ] {
         call(&archive.directory, &format!("{line}{flags}")).unwrap();
         // Members that were restored in either way form one cluster.
         assert_eq!(
             restore_id("native") == restore_id("restored"),
-            flags.is_empty()
+            revision == 100
         );
         let data = archive.directory.path().join("native");
         let member = data.join("member");
