@@ -550,14 +550,26 @@ fn no_snapshot_is_saved_in_place_of_a_directory_that_has_vanished() {
     for line in ["etcd-backup", "etcd-backup --now", "etcd-backup state/"] {
         let host = BackupHost::new(&endpoint);
         host.expect(0, line, &[]);
-        // A job may move the snapshots away.
-        host.expect(0, "rm state/etcd-*", &[]);
+        // A job may move all files away.
+        host.expect(0, "mv private shipped; mkdir private", &[]);
         host.expect(0, line, &[]);
-        host.expect(0, "mv private unmounted; mkdir private", &[]);
+        // As after a run with a share mounted there.
+        host.expect(
+            0,
+            "rm state/etcd-*; printf %s $(realpath private) | tee .local/state/etcd-backup/*",
+            &[],
+        );
         let said = host.expect(1, line, &[]);
         assert!(said.contains("have vanished"), "{said}");
         assert_eq!(host.counts()[0], 0);
-        host.write("state/.etcd-backups", "");
+        let remedy = said
+            .split_once("run ")
+            .unwrap()
+            .1
+            .split_once(" and ")
+            .unwrap()
+            .0;
+        host.expect(0, remedy, &[]);
         host.expect(0, line, &[]);
     }
 }

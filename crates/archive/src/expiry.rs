@@ -43,7 +43,10 @@ fn succeeded(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
     let (mut next, mut succeeded) = (0, Vec::<&Timeline>::new());
     while let Some(&later) = visited.get(next) {
         next += 1;
-        for (link, earlier) in later.ended_predecessors(catalog) {
+        // A cluster may still run while its successor starts on other hosts.
+        let forks = later.links.iter().filter(|it| it.fork.is_some());
+        let forks = forks.filter_map(|link| Some((link, catalog.timeline(link.to)?)));
+        for (link, earlier) in forks.chain(later.ended_predecessors(catalog)) {
             let is_in = |list: &[&Timeline]| list.iter().any(|it| it.id == earlier.id);
             // A member that has lost its data gets the same ID again, and the earlier timeline may
             // then be the only copy of that data.

@@ -3,13 +3,15 @@
 //! The work is divided into sections, each from one snapshot to the next. One state exists at a
 //! time, and a problem in one section does not hide those of others.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use jiff::Timestamp;
 
-use super::file_error::{Defect, FileError};
+use super::file_error::FileError;
 use super::log_file::DecodedLog;
 use super::name::{LogName, SnapshotName};
 use super::recovery::{Archive, Replayed};
@@ -21,8 +23,8 @@ use etcd_core::mvcc::KvHash;
 
 /// Files fetched at once.
 const REQUESTS_MAX: usize = 8;
-/// How often the verification starts over because retention has deleted a file that it had listed.
-const RESTARTS_MAX: usize = 3;
+/// The last section keeps growing, so a problem in it would be new in every listing.
+const LISTINGS_MAX: usize = 4;
 
 /// Which sections are verified.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +70,8 @@ impl VerificationError {
         match self {
             Self::Recovery(RecoveryError::Failed(RecoveryFailure::Diverged(_))) => true,
             Self::Recovery(_) | Self::Reader(_) => false,
+            // An archiver may be about to write what is missing.
+            Self::NoSnapshot | Self::NoHash { .. } | Self::LaterState(_) => false,
             _ => (self.file()).is_none_or(|it| matches!(it, FileError::Lost { .. })),
         }
     }
@@ -79,6 +83,14 @@ struct Section<'a> {
     snapshot: Option<&'a SnapshotName>,
     next: Option<&'a SnapshotName>,
     logs: &'a [LogName],
+}
+
+impl Section<'_> {
+    /// Changes with its files.
+    fn key(&self) -> String {
+        let snapshots = [self.snapshot, self.next].map(|it| it.map(ToString::to_string));
+        format!("{} {snapshots:?} {}", self.timeline.id, self.logs.len())
+    }
 }
 
 fn sections(timeline: &Timeline) -> Vec<Section<'_>> {
@@ -96,90 +108,106 @@ fn sections(timeline: &Timeline) -> Vec<Section<'_>> {
     }))
 }
 
+/// What was found in one section.
+#[derive(Default)]
+struct CheckedSection {
+    problems: Vec<VerificationError>,
+    /// The hash that its log has led to, which the next snapshot must have.
+    hash: Option<KvHash>,
+}
+
 /// Fails only if the archive cannot be listed. Needs the directory for itself.
+///
+/// Retention deletes files meanwhile, which joins or removes sections. After a problem, the archive
+/// is therefore listed again, and the sections that have changed are verified.
 pub async fn verify_files<S: Replayed>(
     archive: &Archive,
-    selector: Option<&str>,
     scope: VerificationScope,
     scratch: &Path,
 ) -> Result<CheckedFiles, VerificationError> {
-    let mut checked = archive.check_files::<S>(selector, scope, scratch).await?;
-    for _ in 0..RESTARTS_MAX {
-        let mut files = checked.problems.iter().filter_map(VerificationError::file);
-        let is_deleted = |error: &FileError| {
-            matches!(
-                error,
-                FileError::Lost {
-                    defect: Defect::Deleted,
-                    ..
-                }
-            )
-        };
-        if !files.any(is_deleted) {
-            break;
+    let mut results = HashMap::new();
+    let (mut current, mut listings) = (None, 1);
+    loop {
+        let archive = current.as_ref().unwrap_or(archive);
+        let sections = archive.due_sections(scope);
+        let has_new_problem = archive
+            .check_sections::<S>(&sections, &mut results, scratch)
+            .await;
+        if has_new_problem && listings < LISTINGS_MAX {
+            let listed = Archive::list(archive.storage.clone(), archive.keyring.clone(), |_| {});
+            (current, listings) = (Some(listed.await?), listings + 1);
+            continue;
         }
-        let current = Archive::list(archive.storage.clone(), archive.keyring.clone(), |_| {});
-        let current = current.await?;
-        checked = current.check_files::<S>(selector, scope, scratch).await?;
+        let found = sections.iter().filter_map(|it| results.remove(&it.key()));
+        // A listing shows a conflict, and only the operator knows which of its files matter.
+        let linear = archive
+            .catalog
+            .timelines
+            .iter()
+            .filter(|it| it.conflict.is_none());
+        let unusable = linear.flat_map(|it| &it.unusable).map(ToString::to_string);
+        let unusable = unusable.map(|name| VerificationError::UnusableFile { name });
+        return Ok(CheckedFiles {
+            snapshots: sections.iter().filter_map(|it| it.snapshot).count(),
+            log_files: sections.iter().map(|it| it.logs.len()).sum(),
+            problems: found.flat_map(|it| it.problems).chain(unusable).collect(),
+        });
     }
-    Ok(checked)
 }
 
 impl Archive {
-    async fn check_files<S: Replayed>(
-        &self,
-        selector: Option<&str>,
-        scope: VerificationScope,
-        scratch: &Path,
-    ) -> Result<CheckedFiles, VerificationError> {
-        let mut checked = CheckedFiles::default();
-        let timelines = self.catalog.selected(selector)?;
-        let sections = Vec::from_iter(timelines.iter().copied().flat_map(sections));
-        // The hash that the previous section's log has led to, and the snapshot that must have it.
-        let mut expected: Option<(KvHash, SnapshotName)> = None;
-        for section in sections {
+    fn due_sections(&self, scope: VerificationScope) -> Vec<Section<'_>> {
+        let is_due = |section: &Section<'_>| {
             let times = section.logs.iter().map(|it| it.time);
             let ends = times.chain(section.snapshot.map(|it| it.time)).max();
             let mut keys = section.logs.iter().map(|it| it.keys);
             let is_readable = keys.all(|it| self.keyring.can_read(it))
                 && (section.snapshot).is_none_or(|it| self.keyring.can_read(it.keys));
-            let is_due = ends.is_some_and(|ends| scope.includes(ends))
-                && (is_readable || matches!(scope, VerificationScope::All));
-            if !is_due {
-                continue;
-            }
-            let problems_before = checked.problems.len();
-            self.check_logs(section.logs, &mut checked).await;
-            checked.snapshots += usize::from(section.snapshot.is_some());
-            match self
-                .check_period::<S>(&section, expected.take(), scratch)
-                .await
-            {
-                Ok(hash) => expected = hash.zip(section.next.copied()),
-                // The damaged file is the cause.
-                Err(VerificationError::Period { .. })
-                    if checked.problems.len() > problems_before => {}
-                Err(problem) => checked.problems.push(problem),
-            }
-        }
-        // A listing shows a conflict, and only the operator knows which of its files matter.
-        let linear = timelines.iter().filter(|it| it.conflict.is_none());
-        let unusable = linear.flat_map(|it| &it.unusable).map(ToString::to_string);
-        let unusable = unusable.map(|name| VerificationError::UnusableFile { name });
-        checked.problems.extend(unusable);
-        Ok(checked)
+            ends.is_some_and(|ends| scope.includes(ends))
+                && (is_readable || matches!(scope, VerificationScope::All))
+        };
+        Vec::from_iter(
+            self.catalog
+                .timelines
+                .iter()
+                .flat_map(sections)
+                .filter(is_due),
+        )
     }
 
-    async fn check_logs(&self, logs: &[LogName], checked: &mut CheckedFiles) {
+    /// Verifies those without a result. Returns whether one of them has a problem.
+    async fn check_sections<S: Replayed>(
+        &self,
+        sections: &[Section<'_>],
+        results: &mut HashMap<String, CheckedSection>,
+        scratch: &Path,
+    ) -> bool {
+        let mut has_problem = false;
+        let mut expected: Option<(KvHash, SnapshotName)> = None;
+        for section in sections {
+            if let Entry::Vacant(result) = results.entry(section.key()) {
+                let result = result.insert(CheckedSection::default());
+                self.check_logs(section.logs, &mut result.problems).await;
+                match self.check_period::<S>(section, expected, scratch).await {
+                    Ok(hash) => result.hash = hash,
+                    // The damaged file is the cause.
+                    Err(VerificationError::Period { .. }) if !result.problems.is_empty() => {}
+                    Err(problem) => result.problems.push(problem),
+                }
+                has_problem |= !result.problems.is_empty();
+            }
+            expected = results[&section.key()].hash.zip(section.next.copied());
+        }
+        has_problem
+    }
+
+    async fn check_logs(&self, logs: &[LogName], problems: &mut Vec<VerificationError>) {
         let fetch = async |log: &LogName| DecodedLog::fetch(&*self.storage, *log).await.map(drop);
         let mut fetched = futures_util::stream::iter(logs)
             .map(fetch)
             .buffered(REQUESTS_MAX);
         while let Some(result) = fetched.next().await {
-            checked.log_files += 1;
-            checked
-                .problems
-                .extend(result.err().map(|it| Arc::new(it).into()));
+            problems.extend(result.err().map(|it| Arc::new(it).into()));
         }
     }
 

@@ -64,7 +64,7 @@ impl RevisionCheck {
     /// Takes the revisions of the next file of the replay.
     pub(super) fn enter(&mut self, log: &DecodedLog) {
         // While an archiver catches up, only its last file gets a revision.
-        let may_catch_up = log.name.proof.is_some_and(|it| it.uncertain.is_some());
+        let may_catch_up = log.name.may_catch_up();
         let is_unstamped = log.entries.iter().all(|it| it.stamp() == 0);
         self.may_be_upstream =
             !log.revisions.is_empty() || is_unstamped && (self.may_be_upstream || may_catch_up);
@@ -82,9 +82,13 @@ impl RevisionCheck {
         self.exact_index >= index
     }
 
+    pub(super) fn has_revisions(&self) -> bool {
+        self.has_revisions
+    }
+
     /// The last entry that has been compared, if the member's revisions end before this one.
     pub(super) fn end_before(&self, index: u64) -> Option<u64> {
-        let has_ended = self.has_revisions && self.may_be_upstream && self.compared_index < index;
+        let has_ended = self.may_be_upstream && self.compared_index < index;
         has_ended.then_some(self.compared_index)
     }
 

@@ -173,6 +173,11 @@ impl LogName {
             && self.time.as_second() >= snapshot.time.as_second() - EARLIER_SECONDS_MAX
     }
 
+    /// Whether it may have entries from a time in which no archiver was running.
+    pub(super) fn may_catch_up(&self) -> bool {
+        self.proof.is_some_and(|it| it.uncertain.is_some())
+    }
+
     pub fn is_idle(&self) -> bool {
         self.first_index > self.last_index
     }

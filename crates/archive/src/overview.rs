@@ -31,7 +31,7 @@ impl Catalog {
     pub fn overview(&self, newest: TimelineId) -> Option<Overview> {
         let to = self.timeline(newest)?.offered().last()?.logged_until;
         let retention = policy_of(&self.retention).unwrap_or(Retention::DEFAULT);
-        let hours = retention.hours.max(retention.window_hours).min(1 << 20);
+        let hours = retention.every_change_hours().min(1 << 20);
         let begins = to
             .checked_sub(SignedDuration::from_hours(hours as i64))
             .ok();

@@ -6,11 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aws_lc_rs::digest::{SHA256, digest};
-
 use super::catalog::Catalog;
 use super::name::{Name, TimelineId};
-use super::retention_record::{Retention, RetentionRecord, plain_name};
+use super::retention_record::{Retention, RetentionRecord, plain_name, short_hash};
 use super::storage::{Storage, StorageError};
 
 /// The owner of the retention that an archive had before it had records.
@@ -25,14 +23,6 @@ pub struct RetentionSettings {
     pub days: Option<usize>,
     pub weeks: Option<usize>,
     pub window_hours: Option<usize>,
-}
-
-fn short_hash(bytes: &[u8]) -> String {
-    let hash = digest(&SHA256, bytes).as_ref().to_vec();
-    format!(
-        "{:08x}",
-        u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
-    )
 }
 
 impl RetentionSettings {

@@ -294,8 +294,14 @@ impl Archive {
         let timeline = knowing.as_ref().unwrap_or(timeline);
         for (name, before) in timeline.bases(target) {
             let replayed = self.replay_confirmed::<S>(timeline, name, target, last_index, scratch);
-            let Some(found) = Box::pin(replayed).await? else {
-                continue;
+            let found = match Box::pin(replayed).await {
+                Ok(Some(found)) => found,
+                Ok(None) => continue,
+                // The next snapshot has the target's revision too, and needs no replay.
+                Err(RecoveryError::Failed(
+                    RecoveryFailure::Diverged(_) | RecoveryFailure::UnknownEntry { .. },
+                )) if before.is_some() => continue,
+                Err(error) => return Err(error),
             };
             let (index, _) = found.state.position();
             if before.is_none_or(|before| found.shortfall.is_none() && index < before) {
@@ -324,7 +330,10 @@ impl Archive {
             return Ok(Some(found));
         }
         self.look_ahead(timeline, name, &mut found.state, &mut revisions)?;
-        let confirmed = revisions.end_before(index);
+        // An archiver may have died while it caught up, before its first revision.
+        let is_upstream = revisions.has_revisions()
+            || self.has_revisions_near(timeline, index).await? == Some(true);
+        let confirmed = revisions.end_before(index).filter(|_| is_upstream);
         if confirmed.is_none() && found.state.position().0 == index {
             return Ok(Some(found));
         }

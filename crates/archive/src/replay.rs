@@ -33,8 +33,6 @@ pub struct Replay {
     machine: Machine,
     values: Arc<Values>,
     database: ReplayDatabase,
-    /// Where it began, until an entry is applied.
-    unchanged: Option<bbolt::File>,
     /// Size of the entries since the last checkpoint.
     bytes: usize,
 }
@@ -70,7 +68,7 @@ impl Replay {
         let imported = importer.import(&snapshot, &Edit::default())?;
         imported.install()?.close()?;
         let (store, loaded) = Store::open(disk, directory, PAGE_CACHE_BYTES)?;
-        Self::of(store, &loaded, Some(snapshot))
+        Self::of(store, &loaded)
     }
 
     /// Begins a replay from the empty state of a new cluster.
@@ -78,15 +76,15 @@ impl Replay {
         let disk: Arc<dyn Disk> = Arc::new(ScratchDisk);
         create_dir_all(&*disk, directory)?;
         let store = Store::create(disk, directory, PAGE_CACHE_BYTES)?;
-        Self::of(store, &Loaded::default(), None)
+        Self::of(store, &Loaded::default())
     }
 
     /// Begins a replay on an existing database, which receives the changes.
     pub fn resume(store: Store, loaded: &Loaded) -> Result<Self, BoxError> {
-        Self::of(store, loaded, None)
+        Self::of(store, loaded)
     }
 
-    fn of(store: Store, loaded: &Loaded, unchanged: Option<bbolt::File>) -> Result<Self, BoxError> {
+    fn of(store: Store, loaded: &Loaded) -> Result<Self, BoxError> {
         let reader = store.reader();
         let revision = loaded.current_revision();
         let values = Values::new(Some(Arc::new(reader.clone())), revision, RECORD_CACHE_BYTES);
@@ -100,7 +98,6 @@ impl Replay {
             machine: state.machine,
             values,
             database: ReplayDatabase::Idle(store),
-            unchanged,
             bytes: 0,
         };
         replay.prune();
@@ -127,7 +124,6 @@ impl Replay {
         entry: &Entry,
         request: Option<Request>,
     ) -> Result<Applied, BoxError> {
-        self.unchanged = None;
         let applied = self.machine.apply(entry, request)?;
         if matches!(applied.effect, Some(Effect::CompactionScheduled { .. })) {
             self.prune();
@@ -179,11 +175,11 @@ impl Replay {
         Ok(Some(found.matches(known.hash)))
     }
 
-    /// The database with the whole state, in the directory given at the beginning, and the snapshot
-    /// that it was loaded from if no entry followed. Nothing of it is durable.
-    pub fn finish(mut self) -> Result<(Store, Option<bbolt::File>), BoxError> {
+    /// The database with the whole state, in the directory given at the beginning. Nothing of it is
+    /// durable.
+    pub fn finish(mut self) -> Result<Store, BoxError> {
         self.checkpoint()?;
-        Ok((self.database.take()?, self.unchanged))
+        self.database.take()
     }
 }
 

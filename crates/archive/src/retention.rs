@@ -68,13 +68,19 @@ impl Retention {
         self.combine(other, usize::min)
     }
 
+    /// For how many hours every change is kept.
+    pub(super) fn every_change_hours(self) -> usize {
+        self.hours.max(self.window_hours)
+    }
+
     fn combine(self, other: Self, choose: fn(usize, usize) -> usize) -> Self {
         Self {
             hours: choose(self.hours, other.hours),
             days: choose(self.days, other.days),
             weeks: choose(self.weeks, other.weeks),
-            window_hours: choose(self.window_hours, other.window_hours),
+            window_hours: choose(self.every_change_hours(), other.every_change_hours()),
         }
+        .simplified()
     }
 
     /// This retention, or the longer one that has left snapshots of these times.
@@ -589,5 +595,21 @@ pub(super) mod tests {
             9,
         ));
         assert_eq!(KEEP.obsolete(&Catalog::new(files), own()), before);
+    }
+
+    #[test]
+    fn a_window_is_shorter_than_as_many_hourly_snapshots() {
+        let hourly = Retention {
+            hours: 720,
+            ..Retention::DEFAULT
+        };
+        let window = Retention {
+            window_hours: 720,
+            ..Retention::DEFAULT
+        };
+        assert_eq!(
+            [window.longest(hourly), hourly.shortest(window)],
+            [hourly, window]
+        );
     }
 }

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use aws_lc_rs::digest::{SHA256, digest};
+
 const HOST_NAME_CHARS_MAX: usize = 40;
 
 /// Number of hours, days and weeks of which something is kept.
@@ -84,6 +86,14 @@ impl fmt::Display for RetentionRecord {
         }
         write!(f, "-{days}d-{weeks}w.txt")
     }
+}
+
+pub(super) fn short_hash(bytes: &[u8]) -> String {
+    let hash = digest(&SHA256, bytes).as_ref().to_vec();
+    format!(
+        "{:08x}",
+        u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+    )
 }
 
 pub(super) fn plain_name(host_name: &str) -> String {

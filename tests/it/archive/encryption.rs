@@ -242,8 +242,7 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
     let timeline = || it.files(".db.age")[0].parent().unwrap().to_owned();
     let before = timeline();
     fs::rename(&archive, it.path("old")).unwrap();
-    fs::create_dir(&archive).unwrap();
-    fs::write(it.path("archive/.etcd-backups"), "").unwrap();
+    fs::remove_dir_all(it.path("state/.locations")).unwrap();
     stop(it.start_archiver(&keys(&second)));
     assert_ne!(timeline(), before);
 }
@@ -306,10 +305,13 @@ fn log_and_restore_find_the_archive_and_its_key_in_the_settings() {
     // The command that is printed for another member finds them too.
     let data_dir = it.path("data");
     let cluster = "--initial-cluster=default=http://localhost:2380,b=http://localhost:2381";
-    let first = format!("snapshot restore --revision=2 --data-dir={data_dir} {cluster}");
-    let printed = on_host(&first).unwrap().replace('\'', "");
-    fs::remove_dir_all(data_dir).unwrap();
-    on_host(printed.split_once("etcdutl ").unwrap().1.trim()).unwrap();
+    for source in ["--revision=2", &format!("--from={}", it.path("archive"))] {
+        let first = format!("snapshot restore {source} --data-dir={data_dir} {cluster}");
+        let printed = on_host(&first).unwrap().replace('\'', "");
+        fs::remove_dir_all(&data_dir).unwrap();
+        on_host(printed.split_once("etcdutl ").unwrap().1.trim()).unwrap();
+        fs::remove_dir_all(&data_dir).unwrap();
+    }
 
     // A shell variable that is not set does not select the archive.
     assert_fails(on_host("log --key=a --data-dir="), "specify either");

@@ -395,3 +395,27 @@ fn the_retention_is_shortened_only_on_request() {
             .contains("keeps 1 hourly, 0 daily and 3 weekly")
     );
 }
+
+#[test]
+fn a_later_snapshot_of_the_same_entry_gives_the_same_restore_id() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let location = directory.path().join("archive");
+    let member = Member::start(&[]);
+    archiving(&member, directory.path(), || put(&member, "key"));
+    let restore_id = |name: &str| {
+        let data = directory.path().join(name);
+        let [from, data_dir] = [("from", &location), ("data-dir", &data)]
+            .map(|(flag, path)| format!("--{flag}={}", path.display()));
+        etcdutl(&[], &["snapshot", "restore", &from, &data_dir]).expect("restored");
+        let metadata = etcd_storage::wal::metadata(&RealDisk, &data.join("member/wal"));
+        metadata.expect("log").restore_id
+    };
+    let replayed = restore_id("first");
+    member.ctl_ok(&[
+        "snapshot",
+        "archive",
+        location.to_str().expect("path"),
+        "--once",
+    ]);
+    assert_eq!(restore_id("second"), replayed);
+}

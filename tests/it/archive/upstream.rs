@@ -440,16 +440,33 @@ fn the_other_members_restore_the_same_entry_whatever_its_time() {
             cluster,
         ];
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
-        command.env("ETCD_BACKUP_WAL_DIR", "/fast/wal");
         let printed = command.args(restore).output().unwrap();
         let printed = String::from_utf8([printed.stdout, printed.stderr].concat()).unwrap();
         assert!(
             printed.contains(" --index=") && !printed.contains(" --at="),
             "{printed}"
         );
-        for expected in [" --format=go ", " --mark-compacted ", "mv /fast/wal/*.wal "] {
+        for expected in [" --format=go ", " --mark-compacted "] {
             assert!(printed.contains(expected), "{printed}");
         }
         assert_eq!(state(&directory.path().join("data"))["a"], "1");
+
+        // On the member's host, a snapshot file gets that format too, and the steps for the layout.
+        let (file, data) = (
+            directory.path().join("file.db"),
+            directory.path().join("second"),
+        );
+        let file = file.to_str().unwrap();
+        let saved = etcdutl(&[], &["snapshot", "save", file, &archiver.flag()]).unwrap();
+        assert!(saved.ends_with("Revision 2000000000\n"), "{saved}");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+        command.env("ETCD_BACKUP_WAL_DIR", "/fast/wal");
+        let output = command
+            .args(["snapshot", "restore", file, "--data-dir"])
+            .arg(&data)
+            .output();
+        let printed = String::from_utf8(output.unwrap().stderr).unwrap();
+        assert!(printed.contains("find /fast/wal/ "), "{printed}");
+        assert_eq!(state(&data)["a"], "1");
     });
 }

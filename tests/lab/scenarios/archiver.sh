@@ -105,7 +105,7 @@ set_up_own_archiver() {
     assert_eq "$(archiver_state)" "$before" "the host after a dry run"
 
     # A failed attempt must leave nothing in the upload queue.
-    ! sh_in m1 "mkdir /srv/full; touch /srv/full/file; $archiver_setup --timeout 10s --backup-to /srv/full" 120 &>"$work/output" || fail "the set-up accepts /srv/full"
+    ! sh_in m1 "mkdir /srv/full; mount -t tmpfs -o size=4k tmpfs /srv/full; $archiver_setup --timeout 10s --backup-to /srv/full/archive" 120 &>"$work/output" || fail "the set-up accepts /srv/full"
     assert_eq "$(run m1 find /var/lib/etcd-archiver/queue/ -mindepth 2)" "" "the queue after a failed set-up"
 
     quietly m1 "$archiver_setup --backup-to /srv/archive" 300
@@ -141,10 +141,11 @@ refuse_locations() {
     assert_location_refused /srv/closed/archive 'chmod o+x'
     # Only root can write there.
     sh_in m1 'mkdir /srv/taken; touch /srv/taken/file'
-    assert_location_refused /srv/taken 'Permission denied'
+    assert_location_refused /srv/taken 'cannot write'
 
     settings=$(run m1 cat /etc/etcd/backup.conf)
-    ! sh_in m1 "timeout --foreground -s INT 15 $archiver_setup --backup-to /srv/taken" 120 &>"$work/output" || fail "an interrupted set-up succeeds"
+    sh_in m1 'mkdir /srv/small; mount -t tmpfs -o size=4k tmpfs /srv/small'
+    ! sh_in m1 "timeout --foreground -s INT 15 $archiver_setup --backup-to /srv/small/archive" 120 &>"$work/output" || fail "an interrupted set-up succeeds"
     assert_eq "$(run m1 cat /etc/etcd/backup.conf)" "$settings" "the settings after an interruption: $(<"$work/output")"
     assert_put_archived interrupted
 }

@@ -307,7 +307,14 @@ impl Collector {
         let TimeBounds { earliest, latest } = archived.time;
         if archived.is_change() {
             self.tip.revision = self.tip.revision.saturating_add(1);
-            let earliest = earliest.saturating_add(TOLERANCE_MILLISECONDS);
+            // Another archiver may know this time exactly, so even a short doubt counts.
+            let is_distrusted = index <= self.unobserved_index && archived.stamp() != 0;
+            let tolerance = if is_distrusted {
+                0
+            } else {
+                TOLERANCE_MILLISECONDS
+            };
+            let earliest = earliest.saturating_add(tolerance);
             if earliest < latest {
                 widen(&mut self.uncertain, earliest, latest);
             }

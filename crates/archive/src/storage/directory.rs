@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::{AccessError, LocationError, StorageError, escaped};
 use super::interface::Storage;
-use super::marker::{check_marked, mark};
+use super::known_directory::KnownDirectory;
 use super::root_squash::AsOwner;
 use crate::local_file;
 use crate::name::is_timeline;
@@ -41,14 +41,18 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     path: PathBuf,
+    known: KnownDirectory,
 }
 
 impl Directory {
-    pub(super) fn named(path: &str) -> Result<Self, LocationError> {
+    pub(super) fn named(path: &str, records: Option<&Path>) -> Result<Self, LocationError> {
         if path.is_empty() {
             Err(LocationError::Empty)
         } else {
-            Ok(Self { path: path.into() })
+            Ok(Self {
+                path: path.into(),
+                known: KnownDirectory::new(path.as_ref(), records),
+            })
         }
     }
 
@@ -106,8 +110,11 @@ impl Directory {
 #[async_trait]
 impl Storage for Directory {
     async fn create(&self) -> io::Result<()> {
-        let path = self.path.clone();
+        let (path, known) = (self.path.clone(), self.known.clone());
         self.access(move || {
+            if known.is_known() {
+                return Ok(());
+            }
             let mut with_parents = DirBuilder::new();
             with_parents.recursive(true);
             match path.metadata() {
@@ -118,14 +125,22 @@ impl Storage for Directory {
                 }
                 Err(error) => return Err(named(&path, &error)),
             }
-            mark(&path).map_err(|error| named(&path, &error))
+            let marked = known.mark().and_then(|()| known.remember());
+            marked.map_err(|error| named(&path, &error))
         })
         .await
     }
 
     async fn require_location(&self) -> Result<(), StorageError> {
-        let path = self.path.clone();
-        let checked = self.access(move || check_marked(&path).map_err(|it| named(&path, &it)));
+        let known = self.known.clone();
+        let checked = self.access(move || {
+            let checked = known.check_archive();
+            if matches!(checked, Ok(Ok(()))) {
+                // A share may have been mounted over it. If this fails, the next call tries again.
+                let _ = known.remember();
+            }
+            checked.map_err(|error| named(&known.path, &error))
+        });
         let checked = checked.await.map_err(unavailable)?;
         checked.map_err(|error| StorageError::Unavailable(AccessError::Vanished(error)))
     }
@@ -420,7 +435,10 @@ mod tests {
     fn archive() -> (tempfile::TempDir, Directory) {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("srv/backup");
-        (root, Directory { path })
+        (
+            root,
+            Directory::named(path.to_str().unwrap(), None).unwrap(),
+        )
     }
 
     #[tokio::test]
@@ -462,7 +480,7 @@ mod tests {
         ] {
             assert!(matches!(error, StorageError::Missing(_)), "{error}");
         }
-        let file = Directory { path: local };
+        let file = Directory::named(local.to_str().unwrap(), None).unwrap();
         assert_eq!(
             file.create().await.unwrap_err().kind(),
             io::ErrorKind::NotADirectory
@@ -556,7 +574,7 @@ mod tests {
                 file.set_modified(old).unwrap();
             }
         }
-        let archive = Directory::named(directory.path().to_str().unwrap()).unwrap();
+        let archive = Directory::named(directory.path().to_str().unwrap(), None).unwrap();
         archive.remove_abandoned();
         let left = names.map(|name| chain.join(name).exists());
         assert_eq!(left, [true, true, true, true, false]);

@@ -9,7 +9,6 @@ use jiff::SignedDuration;
 
 use super::response::ErrorResponse;
 use crate::encryption::DecryptionError;
-use crate::name::MARKER;
 use etcd_platform::diagnostic::shell_word;
 use etcd_platform::tls::TlsError;
 
@@ -57,17 +56,30 @@ pub enum AccessError {
     Bucket(#[from] BucketError),
 }
 
-/// A directory for backups has neither its marker nor a backup.
+/// A directory for backups is not what it was.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", escaped(&vanished(&.0.to_string_lossy())))]
-pub struct VanishedLocation(pub(super) PathBuf);
+pub struct VanishedLocation {
+    pub(super) directory: PathBuf,
+    /// The file by which the host remembers it.
+    pub(super) record: Option<PathBuf>,
+}
 
-fn vanished(directory: &str) -> String {
-    let word = shell_word(directory);
-    format!(
-        "the backups in {directory} have vanished: mount their file system. If they are gone for good, start anew with mkdir -p \
-         {word} && touch {word}/{MARKER}, and then restart the service"
-    )
+impl fmt::Display for VanishedLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let directory = escaped(&self.directory.to_string_lossy());
+        write!(
+            f,
+            "the backups in {directory} have vanished: mount their file system. If they have moved or are gone for good, "
+        )?;
+        if let Some(record) = &self.record {
+            write!(
+                f,
+                "run rm {} and ",
+                escaped(&shell_word(&record.to_string_lossy()))
+            )?;
+        }
+        write!(f, "start the backup again")
+    }
 }
 
 /// Why a location cannot be opened.

@@ -16,7 +16,7 @@ pub type RetryNotice = Arc<dyn Fn(&str) + Send + Sync>;
 /// The files of an archive. Several runtimes may share one, and any future may be dropped.
 #[async_trait]
 pub trait Storage: Send + Sync {
-    /// Sets up the location, if it is a directory. Nothing else creates one.
+    /// Sets up the location, if it is a directory that is not known yet. Nothing else creates one.
     async fn create(&self) -> io::Result<()> {
         Ok(())
     }

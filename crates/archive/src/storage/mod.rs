@@ -15,7 +15,7 @@ mod error;
 mod failure;
 mod http;
 mod interface;
-mod marker;
+mod known_directory;
 mod provider;
 mod response;
 mod retry;
@@ -24,6 +24,7 @@ mod root_squash;
 mod tests;
 mod variables;
 
+use std::path::Path;
 use std::sync::Arc;
 
 pub use conditional::{ConditionalBucket, ObjectVersion};
@@ -31,7 +32,7 @@ pub(crate) use decrypting::Decrypting;
 pub use directory::{ScratchDirectory, scratch_in};
 pub use error::{AccessError, BucketError, LocationError, StorageError, VanishedLocation};
 pub use interface::{RetryNotice, Storage};
-pub use marker::{check_marked, mark};
+pub use known_directory::KnownDirectory;
 
 use etcd_base::secrets::without_secrets;
 
@@ -53,13 +54,15 @@ pub fn open(
         .iter()
         .map(|(name, value)| (name.into(), value.into()));
     let variables = defaults.chain(std::env::vars_os()).collect();
-    open_with(location, variables, notice)
+    open_with(location, variables, None, notice)
 }
 
-/// Like [`open`], with these variables in place of those of the process.
+/// Like [`open`], with these variables in place of those of the process. `records`: as for
+/// [`KnownDirectory::new`].
 pub fn open_with(
     location: &str,
     variables: variables::Variables,
+    records: Option<&Path>,
     notice: RetryNotice,
 ) -> Result<Arc<dyn Storage>, LocationError> {
     let location = location.trim();
@@ -75,7 +78,7 @@ pub fn open_with(
         let url = without_secrets(location).into_owned();
         return Err(LocationError::UnknownScheme { url });
     }
-    Ok(Arc::new(directory::Directory::named(path)?))
+    Ok(Arc::new(directory::Directory::named(path, records)?))
 }
 
 /// Opens a bucket with these variables alone: those of the process could lead a test to a real

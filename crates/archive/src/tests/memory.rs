@@ -39,6 +39,8 @@ pub(super) struct Shared {
     pub(super) fault: StoreFault,
     /// A file that cannot be read, whatever the fault.
     pub(super) unreadable: Option<String>,
+    /// Whether a recent snapshot is deleted after each listing.
+    pub(super) thins_after_listing: bool,
     /// Who deleted what, and what was there before.
     pub(super) deletions: Vec<(usize, Vec<String>, Files)>,
     /// When each file was last written.
@@ -149,8 +151,19 @@ impl Storage for Memory {
     }
 
     async fn list(&self) -> Result<Vec<(String, u64)>, StorageError> {
-        self.request(None, |shared| Some(sizes(&shared.files)))
-            .await
+        let list = |shared: &mut Shared| {
+            let listed = sizes(&shared.files);
+            let snapshots = listed.iter().rev().filter(|it| it.0.ends_with(".db"));
+            if let Some((name, _)) = snapshots
+                .take(4)
+                .last()
+                .filter(|_| shared.thins_after_listing)
+            {
+                shared.files.remove(name);
+            }
+            Some(listed)
+        };
+        self.request(None, list).await
     }
 
     async fn size(&self, name: &str) -> Result<u64, StorageError> {

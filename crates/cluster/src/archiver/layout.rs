@@ -32,6 +32,9 @@ pub(super) const VARIABLES: [&str; 6] = [
     TLS_VARIABLES[2],
 ];
 
+/// A member that is moved or restored keeps one of these.
+pub(super) const IDENTIFYING: [&str; 2] = [WAL_VARIABLE, ENDPOINTS];
+
 /// A member that has responded, and whose WAL can be archived.
 pub(super) struct LocalMember {
     /// Those of [`VARIABLES`] that it needs.
@@ -71,7 +74,7 @@ pub(super) async fn find(
     let mut variables = vec![(WAL_VARIABLE.to_owned(), text(&wal_dir)?)];
     if let Some(data_dir) = given.data_dir.or(layout.data_dir) {
         let data_dir = std::path::absolute(data_dir)?;
-        if wal_dir != data_dir.join("member/wal") && data_dir.join("member").is_dir() {
+        if data_dir.join("member").is_dir() {
             variables.push((DATA_VARIABLE.to_owned(), text(&data_dir)?));
         }
     }

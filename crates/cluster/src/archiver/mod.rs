@@ -4,6 +4,7 @@
 mod access;
 mod layout;
 pub(super) mod status;
+mod units;
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -14,6 +15,7 @@ use std::time::Instant;
 
 use nix::unistd::{AccessFlags, access};
 
+use self::units::{ARCHIVER, READER, STATE_DIRECTORY, VERIFICATION};
 use crate::arguments::ArchiverSetup;
 use crate::backup::archive_key::recovery_keys;
 use crate::backup::archiving::{foreign, is_growing, note_temporary_credentials};
@@ -34,12 +36,8 @@ use etcd_tools::backup::{
 };
 use etcd_tools::signals;
 
-const ARCHIVER: &str = "etcd-archiver.service";
-const READER: &str = "etcd-archiver-reader.service";
-const VERIFICATION: &str = "etcd-archiver-verify.service";
 /// The unit has no `[Install]` section, so that no preset enables or disables it.
 const WANTS: &str = "/etc/systemd/system/multi-user.target.wants/etcd-archiver.service";
-const STATE_DIRECTORY: &str = "/var/lib/etcd-archiver";
 const ARCHIVE_KEY: &str = "/etc/etcd/archive.key";
 
 pub(super) struct Setup {
@@ -105,11 +103,12 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let catalog = catalog.map_err(unusable)?;
     let new_key = check_keys(&request, &variables, &recovery_keys, &catalog, cluster_id)?;
     // After a restore, the same hosts have another cluster ID.
-    let current = host.backup_location()?;
-    let is_known = current.is_some_and(|it| Path::new(&it) == Path::new(&location));
-    if !is_known {
-        access::check_location(host, &location)?;
-    }
+    let before = host.backup_variables()?;
+    let is_same_member = shown
+        .iter()
+        .any(|it| layout::IDENTIFYING.contains(&&*it.0) && before.contains(it));
+    let is_known = host.archives_to(&location)? && is_same_member;
+    access::check_location(host, &location).await?;
     let other = foreign(&catalog, Some(cluster_id)).map(|it| it.id.cluster_id);
     if let Some(other) = other
         && !is_known
@@ -280,6 +279,7 @@ impl Plan for Setup {
                 "set the archive to {location} in {SETTINGS}, with{}",
                 self.summary
             );
+            switch.then(async { host.forget_earlier_location(STATE_DIRECTORY, &self.location) });
             write_settings(&mut switch, what, &self.wanted);
             write_settings(
                 &mut rollback,

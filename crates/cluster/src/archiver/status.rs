@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{ARCHIVER, STATE_DIRECTORY};
+use super::units::{ARCHIVER, STATE_DIRECTORY};
 use crate::backup::{self, archiving};
 use crate::data;
 use crate::host::service::property;

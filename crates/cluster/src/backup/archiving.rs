@@ -2,7 +2,6 @@
 //! archiver saves a snapshot there.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use jiff::Timestamp;
@@ -213,6 +212,7 @@ impl Plan for Archiving {
             // An earlier step may have created the archive key.
             switch.change(what, async {
                 let contents = host.requested_settings(&self.request)?;
+                host.forget_earlier_location(STATE_DIRECTORY, &self.request.location)?;
                 host.replace_file(SETTINGS, &contents, 0o600)
             });
         }
@@ -285,11 +285,9 @@ pub(crate) async fn is_growing(host: &Host, location: &str, timeline: &Timeline)
 
 /// Whether this host archives there, or the cluster has another host that might.
 fn may_archive_to(host: &Host, location: &str) -> Outcome<bool> {
-    let (current, state) = (host.backup_location()?, host.store.load()?);
-    Ok(
-        current.is_some_and(|it| Path::new(&it) == Path::new(location))
-            || state.is_some_and(|it| it.registry.current_hosts().count() > 1),
-    )
+    let state = host.store.load()?;
+    Ok(host.archives_to(location)?
+        || state.is_some_and(|it| it.registry.current_hosts().count() > 1))
 }
 
 /// Fails if the location belongs to another cluster, whose restores would then be ambiguous.

@@ -21,9 +21,7 @@ use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_pki::{files, names, random_hex};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_tools::backup::{
-    LOCATION_VARIABLE, UNENCRYPTED_VARIABLE, WINDOW_VARIABLE, is_known_location,
-};
+use etcd_tools::backup::{LOCATION_VARIABLE, UNENCRYPTED_VARIABLE, WINDOW_VARIABLE, known_archive};
 
 pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";
@@ -252,14 +250,30 @@ impl Host {
         Ok(catalog.check_writer(is_encrypting)?)
     }
 
-    /// Fails if the archive of the service with this state directory has vanished. Provisioning
-    /// repeats a set-up unattended, which must not start an archive in a mount point.
+    /// Fails if this is the archive of the service with this state directory, and has vanished.
+    /// Provisioning repeats a set-up unattended, which must not start an archive in a mount point.
     pub(super) fn require_known_location(&self, state: &str, location: &str) -> Outcome {
-        if !storage::is_bucket(location) && is_known_location(&self.path(state), location)? {
+        let known = known_archive(&self.path(state), location);
+        if let Some(known) = known.filter(|it| it.is_known())
+            && self.archives_to(location)?
+        {
             // With root_squash, only the archiver can tell.
-            storage::check_marked(location.as_ref()).unwrap_or(Ok(()))?;
+            known.check_archive().unwrap_or(Ok(()))?;
         }
         Ok(())
+    }
+
+    /// Lets the service create a location that it has used before the present one.
+    pub(super) fn forget_earlier_location(&self, state: &str, location: &str) -> Outcome {
+        match known_archive(&self.path(state), location) {
+            Some(known) if !self.archives_to(location)? => Ok(known.forget()?),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn archives_to(&self, location: &str) -> Outcome<bool> {
+        let current = self.backup_location()?;
+        Ok(current.is_some_and(|it| Path::new(&it) == Path::new(location)))
     }
 
     /// The settings file with all that a set-up asks for.
@@ -268,7 +282,7 @@ impl Host {
         let mut changes = Vec::from_iter(window.map(|it| (WINDOW_VARIABLE, Some(&**it))));
         if request.allows_unencrypted {
             changes.push((UNENCRYPTED_VARIABLE, Some("true")));
-        } else if self.backup_location()?.as_ref() != Some(&request.location) {
+        } else if !self.archives_to(&request.location)? {
             changes.push((UNENCRYPTED_VARIABLE, None));
         }
         let file = self.backup_settings(&request.location)?;

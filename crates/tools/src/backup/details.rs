@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::log;
 use super::settings::{LOCATION_VARIABLE, configured_variables, state_directory};
 use crate::archive_keys::variable;
-use etcd_archive::{KeySet, at_millisecond};
+use etcd_archive::{KeySet, Name, at_millisecond};
 use etcd_base::disk::sync_parent;
 use etcd_base::pb::archivepb::BackupDetails;
 use etcd_config::host_root;
@@ -37,18 +37,32 @@ struct VerificationRecord {
     passed_milliseconds: Option<i64>,
 }
 
+impl VerificationRecord {
+    fn is_of(&self, location: &str) -> bool {
+        self.location.trim_end_matches('/') == public_location(location).trim_end_matches('/')
+    }
+}
+
 /// When the last scheduled verification of a location began that has passed.
 pub(super) fn last_passed(state: &Path, location: &str) -> Option<Timestamp> {
-    let record = read_record(&state.join(FILE)).ok()?;
-    let passed = record.passed_milliseconds;
-    (passed.filter(|_| record.location == public_location(location))).map(at_millisecond)
+    let record = match read_record(&state.join(FILE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        // A killed run has left no time, so everything is due.
+        Err(_) => return Some(Timestamp::UNIX_EPOCH),
+        Ok(record) => record,
+    };
+    (record
+        .passed_milliseconds
+        .filter(|_| record.is_of(location)))
+    .map(at_millisecond)
 }
 
 /// When this host has last verified a location, and the error if that has failed.
 pub fn last_verification(state: &Path, location: &str) -> Option<(Timestamp, Option<String>)> {
     let path = state.join(FILE);
     match read_record(&path) {
-        Ok(record) => (record.location == public_location(location))
+        Ok(record) => record
+            .is_of(location)
             .then(|| (at_millisecond(record.unix_milliseconds), record.error)),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => {
@@ -66,9 +80,14 @@ pub(super) fn verified_location(state: &Path) -> Option<String> {
     Some(read_record(&state.join(FILE)).ok()?.location)
 }
 
-/// Lets the archiver of this host report a verification by hand, if that was of its location. One
+/// Lets the archiver of this host report a verification by hand, if that was of its timeline. One
 /// of the latest state alone ends no failure, which may be about an older file.
-pub(crate) fn record_manual_verification(location: &str, is_complete: bool, error: Option<String>) {
+pub(crate) fn record_manual_verification(
+    location: &str,
+    selector: Option<&str>,
+    is_complete: bool,
+    error: Option<String>,
+) {
     let configured = variable(
         LOCATION_VARIABLE,
         &configured_variables().unwrap_or_default(),
@@ -80,7 +99,13 @@ pub(crate) fn record_manual_verification(location: &str, is_complete: bool, erro
         return;
     }
     let states = STATE_DIRECTORIES.map(|it| host_root().join(it));
-    for state in states.iter().filter(|it| it.join(LAST_SENT).exists()) {
+    let is_selected = |state: &&PathBuf| {
+        let last_sent = std::fs::read_to_string(state.join(LAST_SENT)).unwrap_or_default();
+        let is_own =
+            |it| Name::parse(&last_sent).is_some_and(|name| name.timeline().is_selected_by(it));
+        state.join(LAST_SENT).exists() && selector.is_none_or(is_own)
+    };
+    for state in states.iter().filter(is_selected) {
         let has_failed = match read_record(&state.join(FILE)) {
             Ok(record) => record.error.is_some(),
             Err(error) => error.kind() != ErrorKind::NotFound,
@@ -210,7 +235,7 @@ mod tests {
         };
         record_verification(state.path(), "/old", None, None).unwrap();
         assert_eq!(archive.details().verification_age_milliseconds, None);
-        record_verification(state.path(), "/new", Some("gap".to_owned()), None).unwrap();
+        record_verification(state.path(), "/new/", Some("gap".to_owned()), None).unwrap();
         record_unknown_failure(state.path()).unwrap();
         assert_eq!(archive.details().verification_error, "gap");
         record_verification(state.path(), "/new", None, None).unwrap();
@@ -220,6 +245,10 @@ mod tests {
                 .details()
                 .verification_error
                 .contains("no readable result")
+        );
+        assert_eq!(
+            last_passed(state.path(), "/new"),
+            Some(Timestamp::UNIX_EPOCH)
         );
     }
 }

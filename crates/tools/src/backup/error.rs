@@ -47,10 +47,13 @@ pub(crate) enum BackupError {
     #[error("systemd would delete {} when the service stops: set {LOCATION_VARIABLE} to a directory below /srv", .0.display())]
     TemporaryArchive(PathBuf),
     #[error(
-        "{0} is read-only in the unit's sandbox. Use a directory below /srv, or add ReadWritePaths={0} under [Service] with \
-         systemctl edit etcd-backup"
+        "{location} is read-only in the unit's sandbox. Use a directory below /srv, or add ReadWritePaths={location} under [Service] with \
+         systemctl edit {unit}"
     )]
-    ReadOnlyInSandbox(String),
+    ReadOnlyInSandbox {
+        location: String,
+        unit: &'static str,
+    },
     #[error("--verify requires {LOCATION_VARIABLE}, and takes no directory")]
     NothingToVerify,
     #[error("the verification failed: {0}")]

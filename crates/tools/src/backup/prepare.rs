@@ -13,7 +13,7 @@ use nix::libc::O_DIRECTORY;
 use nix::sys::stat::{Mode, umask};
 
 use super::error::{BackupError, failed};
-use super::known_location::is_known_location;
+use super::known_location::{known_archive, migrate_records};
 use super::log;
 use super::permissions::{settings_file, warn_if_exposed};
 use super::settings::{
@@ -21,7 +21,6 @@ use super::settings::{
     state_directory,
 };
 use crate::archive_keys::{IDENTITY_VARIABLE, variable};
-use etcd_archive::storage::check_marked;
 use etcd_archive::{MARKER, PathError};
 use etcd_base::go::escape_controls;
 use etcd_config::replacement::Installation;
@@ -112,10 +111,9 @@ fn create_archive_directory(archive: &Path, state: &Path) -> Result<(), BackupEr
     {
         return Err(BackupError::TemporaryArchive(archive.to_owned()));
     }
-    // The archiver reports a location that has vanished.
-    if is_known_location(state, &archive.to_string_lossy())?
-        && !matches!(check_marked(archive), Ok(Ok(())))
-    {
+    // The archiver tries that again, and reports a location that has vanished.
+    let _ = migrate_records(state);
+    if known_archive(state, &archive.to_string_lossy()).is_some_and(|it| it.is_known()) {
         return Ok(());
     }
     let service = state.metadata().map_err(failed("stat", state))?;
@@ -137,7 +135,7 @@ fn create_archive_directory(archive: &Path, state: &Path) -> Result<(), BackupEr
 }
 
 /// An absolute path without links, as far as it exists.
-fn resolved(path: &Path) -> PathBuf {
+pub fn resolved(path: &Path) -> PathBuf {
     let mut resolved = PathBuf::new();
     for component in path.components() {
         if component == Component::ParentDir {
@@ -163,7 +161,8 @@ fn create_with_parents(path: &Path) -> io::Result<()> {
     })
 }
 
-fn is_unused(directory: &Path) -> io::Result<bool> {
+/// Whether root gives this directory to the service.
+pub fn is_unused(directory: &Path) -> io::Result<bool> {
     for entry in directory.read_dir()? {
         let entry = entry?;
         let is_empty = entry.file_name() == "lost+found" && entry.path().read_dir()?.count() == 0;
@@ -335,20 +334,19 @@ mod tests {
     }
 
     #[test]
-    fn a_known_location_is_created_only_by_the_operator() {
+    fn a_location_that_0_7_0_has_verified_is_not_created_again() {
         let state = tempfile::tempdir().unwrap();
         let archive = state.path().join("share/etcd");
         let location = archive.to_str().unwrap();
-        crate::backup::known_location::remember_location(state.path(), location).unwrap();
+        crate::backup::details::record_verification(state.path(), location, None, None).unwrap();
         create_archive_directory(&archive, state.path()).unwrap();
         assert!(!state.path().join("share").exists());
-        fs::create_dir_all(&archive).unwrap();
-        fs::set_permissions(&archive, Permissions::from_mode(0o755)).unwrap();
-        for expected in [0o755, 0o700] {
-            create_archive_directory(&archive, state.path()).unwrap();
-            assert_eq!(archive.metadata().unwrap().mode() & 0o777, expected);
-            fs::write(archive.join(MARKER), "").unwrap();
-        }
+        known_archive(state.path(), location)
+            .unwrap()
+            .forget()
+            .unwrap();
+        create_archive_directory(&archive, state.path()).unwrap();
+        assert!(archive.is_dir());
     }
 
     #[test]

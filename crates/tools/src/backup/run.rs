@@ -110,7 +110,12 @@ async fn archive_continuously(
     let signals = ArchiverSignals::listen()?;
     // The archiver would retry for ever.
     if variable("INVOCATION_ID", &[]).is_some() && is_read_only_view(location.as_ref()) {
-        return Err(BackupError::ReadOnlyInSandbox(location));
+        let unit = if reader.is_some() {
+            "etcd-archiver"
+        } else {
+            "etcd-backup"
+        };
+        return Err(BackupError::ReadOnlyInSandbox { location, unit });
     }
     units::mark_as_archiver()?;
     log::use_socket();

@@ -20,7 +20,7 @@ pub(crate) const SETTINGS: &str = "etc/etcd/backup.conf";
 pub const LOCATION_VARIABLE: &str = "ETCD_BACKUP_TO";
 /// Names the WAL directory of an upstream member, from which the archiver then reads.
 pub const WAL_VARIABLE: &str = "ETCD_BACKUP_WAL_DIR";
-/// Names the data directory of that member, if its WAL is elsewhere.
+/// Names the data directory of that member, for the steps that a restore prints.
 pub const DATA_VARIABLE: &str = "ETCD_BACKUP_DATA_DIR";
 /// Name the files with which the service connects to a member.
 pub const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];

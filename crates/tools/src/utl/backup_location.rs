@@ -32,15 +32,15 @@ pub(super) struct BackupLocation {
 
 impl BackupLocation {
     pub(super) fn of(invocation: &Invocation) -> Result<Self, Failure> {
-        let flags = &invocation.flags;
-        let given = flags.is_given("from").then(|| flags.text("from"));
-        if given.is_none() {
+        if !invocation.flags.is_given("from") {
             invocation.takes(0..=0, "pass the location with --from")?;
         }
-        Self::at(given).map_err(Failure::error)
+        Self::given_or_configured(invocation).map_err(Failure::error)
     }
 
-    fn at(given: Option<String>) -> Result<Self, NoLocation> {
+    pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, NoLocation> {
+        let flags = &invocation.flags;
+        let given = flags.is_given("from").then(|| flags.text("from"));
         let Some(location) = given.or_else(|| variable(LOCATION_VARIABLE, &[])) else {
             let variables = configured_variables()?;
             let location = variable(LOCATION_VARIABLE, &variables);
@@ -69,18 +69,6 @@ impl BackupLocation {
         Ok(Self {
             location,
             variables,
-        })
-    }
-
-    /// Like [`Self::of`], but `--from` stands alone: scripts rely on that to read an archive with
-    /// other credentials or keys than those in this host's settings.
-    pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, NoLocation> {
-        if !invocation.flags.is_given("from") {
-            return Self::at(None);
-        }
-        Ok(Self {
-            location: invocation.flags.text("from"),
-            variables: Vec::new(),
         })
     }
 

@@ -24,6 +24,11 @@ pub(super) const FLAG: Flag = Flag::text(
 )
 .offering(&["auto"]);
 
+pub(super) const MARK_COMPACTED: Flag = Flag::bool(
+    "mark-compacted",
+    "mark all revisions up to the bumped revision as compacted; requires --bump-revision",
+);
+
 /// By how much a restore raises the revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bump {

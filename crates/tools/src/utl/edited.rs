@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::member::compacted_until;
+use etcd_base::types::Revision;
 use etcd_storage::bbolt::{self, BboltError, File, RowSource, RowVisitor, SizeVisitor};
 use etcd_storage::store::{Bucket, BucketWrite};
 
@@ -47,6 +49,12 @@ impl<'a> Edited<'a> {
     pub(super) fn write(&mut self, write: BucketWrite) {
         let value = write.value.map(|value| value.to_vec());
         self.put(write.bucket.name(), write.key.to_vec(), value);
+    }
+
+    /// Continues at this revision, with all earlier ones compacted.
+    pub(super) fn raise_revision(&mut self, revision: Revision) {
+        self.write_revision(&revision.to_key(), &[]);
+        self.write(compacted_until(revision));
     }
 
     pub(super) fn write_revision(&mut self, key: &[u8], record: &[u8]) {

@@ -40,8 +40,8 @@ pub(super) fn of(
     })
 }
 
-/// The restore ID of a state replayed from a snapshot. Sizes stand for values, which take seconds
-/// to hash: a history never has two for one revision.
+/// The restore ID of a point in an archive, whichever snapshot it was reached from. Sizes stand for
+/// values, which take seconds to hash: a history never has two for one revision.
 pub(super) fn of_state(
     state: &Frozen,
     bumped: Option<Revision>,

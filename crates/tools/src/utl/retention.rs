@@ -129,7 +129,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         .filter(|it| it.retention.longest(shorter) != shorter)
     {
         let shortened = RetentionRecord {
-            retention: record.retention.shortest(shorter).simplified(),
+            retention: record.retention.shortest(shorter),
             ..record.clone()
         };
         shortened
@@ -147,7 +147,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         return say("Nothing was changed.");
     }
     say(format_args!(
-        "Deleted {}, and shortened the records of {}. If one of them still archives, set ETCD_BACKUP_KEEP_* there too, or it restores its record.",
+        "Deleted {}, and shortened the records of {}. If one of them still archives, set ETCD_BACKUP_WINDOW or ETCD_BACKUP_KEEP_* there too, or it restores its record.",
         etcd_cli::counted(lost.len(), "file"),
         owners.join(", ")
     ))

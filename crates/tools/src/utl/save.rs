@@ -5,8 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::backup_location::BackupLocation;
+use super::bump::{self, Bump};
+use super::edited::Edited;
 use super::migration_dry_run::directories;
-use super::restore::{FROM, RestorePoint, RestoreSource};
+use super::restore::{FROM, RestorePoint, RestoreSource, as_snapshot};
 use super::stopped_member::{self, OMIT_DAMAGED};
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
 use crate::print::say;
@@ -14,7 +16,7 @@ use crate::progress;
 use crate::recovery_flags::{self, ACCEPT_EARLIER, AT, REVISION, TIMELINE};
 use crate::scratch::private_scratch;
 use etcd_base::disk::{RealDisk, follow_links, parent_of};
-use etcd_base::types::BoxError;
+use etcd_base::types::{BoxError, RestoreId};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_storage::bbolt::{write_offline_snapshot_beside, write_snapshot_beside};
@@ -39,6 +41,8 @@ pub(super) static COMMAND: Command = Command {
         REVISION,
         TIMELINE,
         ACCEPT_EARLIER,
+        bump::FLAG,
+        bump::MARK_COMPACTED,
         IDENTITY,
         ALLOW_UNENCRYPTED,
     ],
@@ -108,6 +112,8 @@ pub(super) fn save(
 
 /// Returns the revision of the snapshot.
 async fn save_archived(invocation: &Invocation, to: &Path) -> Result<i64, Failure> {
+    // The programs that restore the file do not know the archive's revisions.
+    let bump = Bump::of(invocation)?.unwrap_or(Bump::Auto);
     let to = destination(to).map_err(Failure::error)?;
     let from = BackupLocation::given_or_configured(invocation).map_err(Failure::args)?;
     let keys = ReaderKeys::with_defaults(invocation, &from.variables)?;
@@ -117,13 +123,22 @@ async fn save_archived(invocation: &Invocation, to: &Path) -> Result<i64, Failur
     };
     let source = RestoreSource::open(point, &from.variables, &keys, &[]).await?;
     let scratch = private_scratch(parent_of(&to))?;
-    let replay = source.locate(scratch.path()).await?.replay;
+    let located = source.locate(scratch.path()).await?;
     let write = || -> Result<i64, BoxError> {
-        let replay = replay.ok_or("the source is not an archive")?;
+        let replay = located.replay.ok_or("the source is not an archive")?;
         let revision = replay.revision();
-        let (database, _) = replay.finish()?;
-        write_snapshot_beside(&database.frozen()?, &to)?.install()?;
-        Ok(revision)
+        let bumped = bump.raise(revision, located.known)?;
+        bumped.check(RestoreId::default())?;
+        let database = replay.finish()?;
+        let Some(raised) = bumped.revision else {
+            write_snapshot_beside(&database.frozen()?, &to)?.install()?;
+            return Ok(revision);
+        };
+        let file = as_snapshot(&database.frozen()?, scratch.path())?;
+        let mut edited = Edited::new(&file)?;
+        edited.raise_revision(raised);
+        write_snapshot_beside(&edited, &to)?.install()?;
+        Ok(raised.main)
     };
     write().map_err(Failure::error)
 }

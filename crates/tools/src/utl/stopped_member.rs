@@ -460,7 +460,7 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
         .with("database-revision", loaded.current_revision())
         .with("revision", revision)
         .with("entries", replayed));
-    Ok((replay.finish()?.0, revision))
+    Ok((replay.finish()?, revision))
 }
 
 /// Enables authentication if its state is lost. That needs the user root, who gets no password:

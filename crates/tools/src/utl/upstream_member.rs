@@ -13,7 +13,6 @@ use etcd_storage::store::{Bucket, BucketWrite};
 use super::bootstrap::NewCluster;
 use super::bootstrap::TERM;
 use super::edited::Edited;
-use super::member::compacted_until;
 
 /// Writes `db` into an existing directory; it still has to be installed under its name.
 pub(super) fn write(
@@ -53,8 +52,7 @@ fn edited<'a>(
     edited.write(meta("term", TERM.to_be_bytes().to_vec()));
     edited.write(meta("confState", conf_state.to_string().into_bytes()));
     if let Some(revision) = bumped {
-        edited.write_revision(&revision.to_key(), &[]);
-        edited.write(compacted_until(revision));
+        edited.raise_revision(revision);
     }
     Ok(edited)
 }

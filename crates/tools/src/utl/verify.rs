@@ -181,7 +181,7 @@ async fn verify(invocation: Invocation) -> Result<(), Failure> {
         .then_some(VerificationScope::Due { since, now });
     let mut files = None;
     if let Some(scope) = flags.bool("all").then_some(VerificationScope::All).or(due) {
-        let checked = verify_files::<Replay>(&archive, selector.as_deref(), scope, scratch.path());
+        let checked = verify_files::<Replay>(&archive, scope, scratch.path());
         files = Some(Box::pin(checked).await.map_err(Failure::error)?);
     }
     drop(shown);
@@ -205,9 +205,9 @@ async fn verify(invocation: Invocation) -> Result<(), Failure> {
     };
     let problems = result.problems();
     let damage = result.errors().find(|it| it.shows_damage());
-    if selector.is_none() && (problems.is_empty() || damage.is_some() && flags.bool("all")) {
-        let error = damage.map(ToString::to_string);
-        record_manual_verification(&from.location, flags.bool("all"), error);
+    if problems.is_empty() || damage.is_some() {
+        let (selector, error) = (selector.as_deref(), damage.map(ToString::to_string));
+        record_manual_verification(&from.location, selector, flags.bool("all"), error);
     }
     display.show(&result)?;
     let Some((first, others)) = problems.split_first() else {

@@ -43,7 +43,7 @@ impl World {
 
     async fn problems(&self, files: &Files, scope: VerificationScope) -> Vec<String> {
         let archive = self.open(files).await;
-        let checked = verify_files::<Model>(&archive, None, scope, self.scratch.path()).await;
+        let checked = verify_files::<Model>(&archive, scope, self.scratch.path()).await;
         Vec::from_iter(checked.unwrap().problems.iter().map(ToString::to_string))
     }
 
@@ -104,6 +104,19 @@ fn the_life_cycle_of_a_long_window_keeps_every_change_with_few_snapshots() {
             world.problems(&files, VerificationScope::All).await,
             [""; 0]
         );
+
+        // Retention deletes files of every listing.
+        let store = Arc::new(Memory::of(files.clone(), StoreFault::None));
+        let listed = Archive::open(store.clone(), crate::Keyring::default(), |_| {})
+            .await
+            .unwrap();
+        store.shared.lock().thins_after_listing = true;
+        let thinned = timeline.snapshots[timeline.snapshots.len() - 9].to_string();
+        store.shared.lock().files.remove(&thinned);
+        let checked = verify_files::<Model>(&listed, VerificationScope::All, world.scratch.path());
+        let checked = checked.await.unwrap();
+        assert!(checked.problems.is_empty(), "{checked:?}");
+        assert_eq!(checked.log_files, timeline.logs.len());
 
         // A week of daily runs finds each damaged file, and so does one full verification.
         let names = files.keys().filter(|it| Name::parse(it).is_some());
@@ -172,7 +185,8 @@ fn only_a_new_archive_gets_the_default_window() {
 
 #[test]
 fn only_a_timeline_with_a_proved_successor_expires() {
-    // The new cluster's ID, whether it was restored, and whether it knows from where.
+    // The new cluster's ID, whether it was restored, and whether it knows from where. The old one
+    // outlives the start of the new one if their IDs differ.
     for (cluster_id, is_restored, has_origin) in [
         (0xa, true, true),
         (0xb, true, true),
@@ -199,7 +213,17 @@ fn only_a_timeline_with_a_proved_successor_expires() {
                 index: state.index,
                 revision: state.revision,
             });
-            world.replace(0, life);
+            if cluster_id == 0xa {
+                world.replace(0, life);
+            } else {
+                world.add_site(life);
+                world.processes.truncate(2);
+                world.processes[1].retention = world.processes[0].retention.clone();
+                world.start(1);
+                sleep(Duration::from_secs(30)).await;
+                world.stop_in_order(0).await;
+                world.sites.remove(0);
+            }
             let periodic = |world: &World| {
                 let timeline = world.listed().timeline(old).unwrap().clone();
                 assert!(timeline.snapshots.iter().any(|it| it.is_kept));

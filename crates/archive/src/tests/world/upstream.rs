@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::recovery_error::RecoveryError;
 use crate::tests::upstream::{Unusable, UpstreamHost};
+use etcd_base::pb::archivepb::LogFile;
 
 impl World {
     pub(super) fn of_upstream(seed: u64, is_traced: bool) -> Self {
@@ -245,6 +246,14 @@ fn a_restore_names_the_last_revision_that_agrees_with_the_member() {
             .recover::<Model>(&wanted, world.scratch.path())
             .await;
         assert_eq!(found.unwrap().state.content, agreed.content);
+
+        world.processes[0].host.keep.notify_one();
+        sleep(Duration::from_secs(20)).await;
+        let archive = world.open(&world.files()).await;
+        let next = archive.catalog.timelines[0].snapshots[1];
+        let wanted = super::wanted(Target::Revision(next.revision), None);
+        let found = archive.recover::<Model>(&wanted, world.scratch.path());
+        assert_eq!(found.await.unwrap().snapshot, next);
     });
 }
 
@@ -302,6 +311,34 @@ fn a_point_in_an_outage_is_restored_only_if_a_later_revision_confirms_it() {
                     assert!(diverges && error.to_string().contains(&advice), "{error}");
                 }
             }
+
+            // The archiver has died after the first file of a long catch-up.
+            let mut files = world.files();
+            let logs = &archive.catalog.timelines[0].logs;
+            let catch_up = *logs.iter().find(|it| it.may_catch_up()).unwrap();
+            let mut bytes = Vec::new();
+            let packed = &files[&catch_up.to_string()][..];
+            std::io::copy(&mut flate2::read::GzDecoder::new(packed), &mut bytes).unwrap();
+            let mut file: LogFile = prost::Message::decode(&bytes[..]).unwrap();
+            file.revisions.clear();
+            for log in logs
+                .iter()
+                .filter(|it| it.last_index >= catch_up.last_index)
+            {
+                files.remove(&log.to_string());
+            }
+            let content = crate::pack(&file).unwrap();
+            files.insert(
+                catch_up.with_size(content.len() as u64).to_string(),
+                content,
+            );
+            let archive = world.open(&files).await;
+            let error = archive
+                .recover::<Model>(&wanted, scratch)
+                .await
+                .err()
+                .unwrap();
+            assert!(error.to_string().contains("confirm"), "{error}");
         });
     }
 }

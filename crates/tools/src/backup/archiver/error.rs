@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use crate::archive_keys::{BackupKeyError, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE};
 use crate::backup::settings::{UNENCRYPTED_VARIABLE, WAL_VARIABLE};
+use etcd_archive::NewPlaintext;
 use etcd_archive::storage::{LocationError, StorageError};
-use etcd_archive::{NewPlaintext, PathError};
 use etcd_cli::exit::Failure;
 
 /// The exit status on which the units restart the archiver: `EX_TEMPFAIL`.
@@ -38,8 +38,6 @@ pub(crate) enum ArchiverError {
          {UNENCRYPTED_VARIABLE}=true"
     )]
     Unencrypted(#[from] NewPlaintext),
-    #[error(transparent)]
-    Record(#[from] PathError),
     /// The archive's directory or the upload queue is unusable.
     #[error(transparent)]
     Prepare(#[from] io::Error),

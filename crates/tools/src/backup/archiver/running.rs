@@ -19,7 +19,7 @@ use super::host::ArchiverHost;
 use super::metrics;
 use super::upstream::WalDirectory;
 use crate::backup::details::ArchiveDescription;
-use crate::backup::known_location::{is_known_location, remember_location};
+use crate::backup::known_location::{archive_records, migrate_records};
 use crate::backup::log;
 use crate::backup::member_disk::shared_disk;
 use crate::backup::reader::FileReader;
@@ -98,9 +98,7 @@ pub(crate) async fn archive(
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     let (retried, retries) = watch::channel(String::new());
     let store = open_store(&options, retried)?;
-    let state = options.state.clone();
-    let setting_up = set_up(store.clone(), options.location.clone(), state, is_once);
-    let mut setting_up = pin!(setting_up.fuse());
+    let mut setting_up = pin!(set_up(store.clone(), options.state.clone()).fuse());
     if let Ok(result) = tokio::time::timeout(SET_UP_MAX, &mut setting_up).await {
         result?;
     }
@@ -218,35 +216,33 @@ fn open_store(
     let replaced = options.store_variables.iter();
     let replaced = replaced.map(|(name, value)| (name.into(), value.into()));
     let variables = std::env::vars_os().chain(replaced).collect();
-    Ok(storage::open_with(&options.location, variables, notice)?)
+    let records = options.state.as_deref().map(archive_records);
+    Ok(storage::open_with(
+        &options.location,
+        variables,
+        records.as_deref(),
+        notice,
+    )?)
 }
 
 /// Creates the location, unless this archiver has used it before. Only fails for a mistake.
-async fn set_up(
-    store: Arc<dyn Storage>,
-    location: String,
-    state: Option<PathBuf>,
-    is_once: bool,
-) -> Result<(), ArchiverError> {
-    let is_known = |state: &PathBuf| is_known_location(state, &location);
-    if !state.as_ref().map_or(Ok(false), is_known)? {
-        while let Err(error) = store.create().await {
-            if MISTAKES.contains(&error.kind()) {
-                return Err(error.into());
-            }
-            // On a full disk, an existing archive gets no marker until retention has made room.
-            if store.require_location().await.is_ok() {
-                break;
-            }
-            log::warn(format_args!("cannot create {error}; trying again"));
-            tokio::time::sleep(SET_UP_MAX).await;
+async fn set_up(store: Arc<dyn Storage>, state: Option<PathBuf>) -> Result<(), ArchiverError> {
+    if let Some(state) = state {
+        let migrated = tokio::task::spawn_blocking(move || migrate_records(&state)).await;
+        if let Ok(Err(error)) = migrated {
+            log::warn(format_args!("cannot record the location: {error}"));
         }
     }
-    if let Some(state) = state.filter(|_| !is_once)
-        && let Err(error) = remember_location(&state, &location)
-    {
-        // An archiver on a full disk still frees space, and uploads.
-        log::warn(error);
+    while let Err(error) = store.create().await {
+        if MISTAKES.contains(&error.kind()) {
+            return Err(error.into());
+        }
+        // On a full disk, an existing archive gets no marker until retention has made room.
+        if store.require_location().await.is_ok() {
+            break;
+        }
+        log::warn(format_args!("cannot create {error}; trying again"));
+        tokio::time::sleep(SET_UP_MAX).await;
     }
     Ok(())
 }

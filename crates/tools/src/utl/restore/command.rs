@@ -56,14 +56,11 @@ pub(crate) static COMMAND: Command = Command {
         )
         .or("10737418240"),
         bump::FLAG,
-        Flag::bool(
-            "mark-compacted",
-            "mark all revisions up to the bumped revision as compacted; requires --bump-revision",
-        ),
+        bump::MARK_COMPACTED,
         Flag::text(
             "format",
             "format of the data directory: native for this server, or go, which upstream etcd opens too \
-             (default: go for the archive of an upstream member, otherwise native)",
+             (default: go for the archive or on the host of an archived upstream member, otherwise native)",
         )
         .offering(&["native", "go"])
         .beyond(),
@@ -98,8 +95,9 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Bump::None
     });
     let flags = &invocation.flags;
+    let own = MemberPaths::of_host();
     let format = match flags.text("format").as_str() {
-        _ if !flags.is_given("format") => None,
+        _ if !flags.is_given("format") => own.as_ref().map(|_| DataFormat::Upstream),
         "native" => Some(DataFormat::Native),
         "go" => Some(DataFormat::Upstream),
         other => {
@@ -142,7 +140,6 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     if is_archived || bump == Bump::Auto {
         other_members::print(invocation, &restored)?;
     }
-    let own = MemberPaths::of_host().filter(|it| is_archived || it.has_separate_wal());
     let restored = MemberPaths {
         member: Some(restored.member_dir),
         wal: restored.wal_dir,

@@ -454,9 +454,9 @@ impl NewMember<'_> {
 
     /// Creates a member from a database that needs no import.
     fn adopt(&self, replay: Replay, disk: &Arc<dyn Disk>) -> Result<(), BoxError> {
-        let (mut database, unchanged) = replay.finish()?;
+        let mut database = replay.finish()?;
         let state = database.frozen()?;
-        let restore_id = self.replayed_id(&state, unchanged.as_ref())?;
+        let restore_id = restore_id::of_state(&state, self.bumped.revision, self.disable_auth)?;
         let mut then = self.bootstrap()?;
         let mut old = Vec::new();
         for bucket in MEMBERS {
@@ -491,20 +491,11 @@ impl NewMember<'_> {
         Ok(())
     }
 
-    /// The restore ID of a replayed state. Without later entries, it equals that of the snapshot
-    /// file.
-    fn replayed_id(&self, state: &Frozen, unchanged: Option<&File>) -> Result<RestoreId, BoxError> {
-        match unchanged {
-            Some(snapshot) => restore_id::of(snapshot, self.bumped.revision, self.disable_auth),
-            None => restore_id::of_state(state, self.bumped.revision, self.disable_auth),
-        }
-    }
-
     /// Writes a recovery point in an archive as a snapshot, for an upstream member.
     fn snapshot_of(&self, replay: Replay, scratch: &Path) -> Result<(RestoreId, File), BoxError> {
-        let (database, unchanged) = replay.finish()?;
+        let database = replay.finish()?;
         let state = database.frozen()?;
-        let restore_id = self.replayed_id(&state, unchanged.as_ref())?;
+        let restore_id = restore_id::of_state(&state, self.bumped.revision, self.disable_auth)?;
         Ok((restore_id, as_snapshot(&state, scratch)?))
     }
 

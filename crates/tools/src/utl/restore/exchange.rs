@@ -23,51 +23,53 @@ impl MemberPaths {
         let variables = configured_variables().unwrap_or_default();
         let wal = PathBuf::from(variable(WAL_VARIABLE, &variables)?);
         let member = variable(DATA_VARIABLE, &variables).map(|it| Path::new(&it).join("member"));
-        let parent = wal.parent().filter(|_| wal.ends_with("member/wal"));
+        // A set-up of 0.7.0 has recorded only the WAL directory.
+        let parent = wal
+            .parent()
+            .filter(|it| it.join("snap").is_dir() && wal.ends_with("wal"));
         Some(Self {
             member: member.or(parent.map(Path::to_owned)),
             wal,
         })
     }
 
-    pub(super) fn has_separate_wal(&self) -> bool {
-        let usual = self.member.as_ref().map(|it| it.join("wal"));
-        usual.as_ref() != Some(&self.wal)
-    }
-
     /// What to tell the operator after a restore to `restored`; `None`: all is in its place.
+    ///
+    /// Only the contents of the directories are moved, because each may be a mount point or a link,
+    /// or may have been lost. A second run fails before it moves anything.
     pub(super) fn steps(&self, restored: &Self) -> Option<String> {
-        let word = |path: &Path| shell_word(&path.to_string_lossy()).to_string();
+        let word = |path: &Path| shell_word(&path.to_string_lossy());
         let new = restored.member.as_ref()?;
-        let mut commands = Vec::new();
-        let mut moved = Vec::new();
-        // The files are moved, because the directory may be a mount point or a link.
-        if (self.has_separate_wal() || restored.has_separate_wal()) && self.wal != restored.wal {
-            let (wal, new_wal) = (word(&self.wal), word(&restored.wal));
-            if self.has_separate_wal() {
-                let aside = word(&unused_name(&self.wal));
-                commands.push(format!("mkdir -m 700 {aside} && mv {wal}/*.wal {aside}/"));
-                commands.push(format!("mv {new_wal}/* {wal}/ && rmdir {new_wal}"));
-                moved.push(&self.wal);
-            } else {
-                commands.push(format!("mv -T {new_wal} {}", word(&new.join("wal"))));
-            }
+        let member = self.member.as_ref().filter(|it| *it != new);
+        let wal = Some(&self.wal).filter(|it| **it != restored.wal);
+        let replaced = Vec::from_iter(member.into_iter().chain(wal));
+        let aside = unused_name(replaced.first()?);
+        let [aside, aside_wal] = [word(&aside), word(&aside.join("wal"))];
+        let places = Vec::from_iter(replaced.iter().map(|it| word(it))).join(" ");
+        let mut commands = vec![format!(
+            "mkdir -p -m 700 {places} && mkdir -m 700 {aside} {aside_wal}"
+        )];
+        if let Some(wal) = wal {
+            let (wal, new) = (word(wal), word(&restored.wal));
+            commands.push(format!(
+                "find {wal}/ -maxdepth 1 -name '*.wal' -exec mv -t {aside_wal} {{}} +"
+            ));
+            commands.push(format!("mv {new}/* {wal}/ && rmdir {new}"));
         }
-        let replaced = self.member.as_ref().filter(|it| *it != new);
-        if let Some(member) = replaced {
-            let aside = word(&unused_name(member));
-            commands.push(format!("mv -T {} {aside}", word(member)));
-            commands.push(format!("mv -T {} {}", word(new), word(member)));
-            moved.push(member);
+        if let Some(member) = member {
+            let (member, new) = (word(member), word(new));
+            commands.push(format!(
+                "find {member}/ -mindepth 1 -maxdepth 1 ! -name wal ! -name lost+found -exec mv -t {aside} {{}} +"
+            ));
+            commands.push(format!("mv {new}/* {member}/ && rmdir {new}"));
         }
-        let owner = |path: &Path| path.metadata().ok().map(|it| (it.uid(), it.gid()));
-        for path in moved {
-            if let Some((uid, gid)) = owner(path).filter(|it| Some(*it) != owner(new)) {
-                commands.push(format!("chown -RH {uid}:{gid} {}", word(path)));
-            }
-        }
-        if commands.is_empty() {
-            return None;
+        let owner = replaced[0].ancestors().find_map(|it| it.metadata().ok())?;
+        if owner.uid() != 0 {
+            commands.push(format!(
+                "chown -RH {}:{} {places}",
+                owner.uid(),
+                owner.gid()
+            ));
         }
         let mut text = format!(
             "Once all members are stopped, put the restored data in place on this host:\n  {}",
@@ -117,11 +119,18 @@ mod tests {
                 let old = create("my data/member", old_wal, "1.wal");
                 assert_eq!(old.steps(&old), None);
                 // The second restore finds the remains of the first.
-                for segment in ["2.wal", "3.wal"] {
+                for segment in ["2.wal", "3.wal", "lost.wal"] {
+                    if segment == "lost.wal" {
+                        fs::remove_dir_all(&old.wal).unwrap();
+                        fs::remove_dir_all(root.path().join("my data")).unwrap();
+                    }
                     let steps = old.steps(&create("new/member", new_wal, segment)).unwrap();
                     let commands = steps.split_once('\n').unwrap().1;
-                    let status = Command::new("sh").args(["-c", commands]).status();
-                    assert!(status.unwrap().success(), "{steps}");
+                    let run = || Command::new("sh").args(["-c", commands]).output().unwrap();
+                    let inode = |path: &Path| path.metadata().ok().map(|it| it.ino());
+                    let before = inode(&old.wal);
+                    assert!(run().status.success() && !run().status.success(), "{steps}");
+                    assert!(before.is_none() || before == inode(&old.wal));
                     let names = old
                         .wal
                         .read_dir()

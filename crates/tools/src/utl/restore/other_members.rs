@@ -48,7 +48,7 @@ impl RestorePoint {
 pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result<(), Failure> {
     let (flags, bump) = (&invocation.flags, restored.revision_bump);
     let mut shared = restored.point.arguments();
-    // With --from, the other hosts would not take the credentials and the key from their settings.
+    // The other hosts may have mounted the archive elsewhere.
     let is_given = flags.is_given("from") || std::env::var_os(LOCATION_VARIABLE).is_some();
     shared.retain(|word| is_given || !word.starts_with("--from="));
     if bump > 0 {

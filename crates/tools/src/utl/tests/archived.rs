@@ -191,15 +191,8 @@ fn a_replayed_database_is_equivalent_to_a_restored_snapshot() {
             .unwrap()
             .restore_id
     };
-    // As are those of a snapshot alone and of its file.
     let replayed = restore_id("restored");
     assert_eq!(archive.restore("--revision=98"), Ok((98, 18)));
-    call(
-        &archive.directory,
-        "snapshot restore $/snap.db --data-dir=$/file",
-    )
-    .unwrap();
-    assert_eq!(restore_id("restored"), restore_id("file"));
     assert_ne!(restore_id("restored"), replayed);
     assert_eq!(archive.restore(""), Ok((100, 20)));
     let line = "snapshot restore --from=$/archive --data-dir=$/native --name=new \

@@ -30,7 +30,7 @@ etcdutl backup verify: from timeline identity allow-unencrypted scratch-dir max-
 etcdutl log: from timeline identity allow-unencrypted data-dir wal-dir key prefix
 etcdutl migrate: dry-run drop-v2-keys to wal-dir
 etcdutl snapshot restore: format disable-auth omit-damaged from at revision index timeline accept-earlier identity allow-unencrypted
-etcdutl snapshot save: data-dir wal-dir omit-damaged from at revision timeline accept-earlier identity allow-unencrypted
+etcdutl snapshot save: data-dir wal-dir omit-damaged from at revision timeline accept-earlier bump-revision mark-compacted identity allow-unencrypted
 etcdutl snapshot status: identity allow-unencrypted
 etcdutl version: release";
 

@@ -1,0 +1,163 @@
+//! Tells a directory for backups from what is left at its path when its file system is not mounted:
+//! nothing, or a directory on the host's own disk, which may even have older backups.
+//!
+//! The host records on which mount it has used the directory. An archive also has a marker, because
+//! in a container every volume looks like a mount.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::error::VanishedLocation;
+use crate::name::{MARKER, is_timeline};
+use crate::retention_record::{RetentionRecord, short_hash};
+use etcd_base::disk::{RealDisk, parent_of, replace_file, sync_parent};
+
+/// The outer error says nothing about the directory.
+type Presence = io::Result<Result<(), VanishedLocation>>;
+
+/// A directory for backups, with what a host remembers of it.
+#[derive(Clone, Debug)]
+pub struct KnownDirectory {
+    pub(super) path: PathBuf,
+    /// The file with the directory's mount point. `None`: the host remembers nothing.
+    record: Option<PathBuf>,
+}
+
+impl KnownDirectory {
+    /// `records`: the directory in which the host keeps its records.
+    pub fn new(path: &Path, records: Option<&Path>) -> Self {
+        let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let absolute = PathBuf::from_iter(absolute.components());
+        let name = short_hash(absolute.as_os_str().as_bytes());
+        Self {
+            path: path.to_owned(),
+            record: records.map(|it| it.join(name)),
+        }
+    }
+
+    /// Whether the host has used it before.
+    pub fn is_known(&self) -> bool {
+        self.record.as_ref().is_some_and(|it| it.exists())
+    }
+
+    /// Makes the next use a first one.
+    pub fn forget(&self) -> io::Result<()> {
+        match self.record.as_ref().map(fs::remove_file) {
+            Some(Err(error)) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records the present mount. It must be the right one, or the directory must be missing.
+    pub fn remember(&self) -> io::Result<()> {
+        let Some(record) = &self.record else {
+            return Ok(());
+        };
+        let mount = self
+            .resolve()?
+            .map_or_else(|| "/".into(), |(_, mount)| mount);
+        if self.recorded_mount()?.as_ref() == Some(&mount) {
+            return Ok(());
+        }
+        fs::create_dir_all(parent_of(record))?;
+        replace_file(&RealDisk, record, mount.as_os_str().as_bytes())
+    }
+
+    /// Fails if the directory is missing, or if it is no longer on its mount.
+    pub fn check_mount(&self) -> Presence {
+        let Some((real, mount)) = self.resolve()? else {
+            return Ok(Err(self.vanished()));
+        };
+        let is_unmounted = |it: PathBuf| real.starts_with(&it) && !mount.starts_with(&it);
+        if self.recorded_mount()?.is_some_and(is_unmounted) {
+            return Ok(Err(self.vanished()));
+        }
+        Ok(Ok(()))
+    }
+
+    /// Also fails if the directory has neither the marker nor, as in 0.7.0, a backup. Other files
+    /// prove nothing, because operators leave notes in mount points.
+    pub fn check_archive(&self) -> Presence {
+        if let Err(vanished) = self.check_mount()? {
+            return Ok(Err(vanished));
+        }
+        for entry in self.path.read_dir()? {
+            let name = entry?.file_name();
+            let name = name.to_string_lossy();
+            let is_snapshot = name.starts_with("etcd-") && name.contains("Z-rev");
+            if name == MARKER
+                || is_snapshot
+                || is_timeline(&name)
+                || RetentionRecord::parse(&name).is_some()
+            {
+                return Ok(Ok(()));
+            }
+        }
+        Ok(Err(self.vanished()))
+    }
+
+    pub(super) fn mark(&self) -> io::Result<()> {
+        let marker = self.path.join(MARKER);
+        if marker.try_exists()? {
+            return Ok(());
+        }
+        File::create(&marker)?;
+        sync_parent(&marker)
+    }
+
+    fn vanished(&self) -> VanishedLocation {
+        VanishedLocation {
+            directory: self.path.clone(),
+            record: self.record.clone(),
+        }
+    }
+
+    fn recorded_mount(&self) -> io::Result<Option<PathBuf>> {
+        match self.record.as_ref().map(fs::read) {
+            Some(Ok(path)) => Ok(Some(OsString::from_vec(path).into())),
+            Some(Err(error)) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    /// The path without links, and where its file system begins. Devices decide, because a unit's
+    /// sandbox adds bind mounts. `None`: it is missing.
+    fn resolve(&self) -> io::Result<Option<(PathBuf, PathBuf)>> {
+        let real = match self.path.canonicalize() {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            real => real?,
+        };
+        let (device, mut mount) = (real.metadata()?.dev(), &*real);
+        for parent in real.ancestors() {
+            if parent.metadata()?.dev() != device {
+                break;
+            }
+            mount = parent;
+        }
+        Ok(Some((real.clone(), mount.to_owned())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_beneath_a_mount_point_are_not_the_location() {
+        let root = tempfile::tempdir().unwrap();
+        let share = root.path().canonicalize().unwrap().join("share");
+        let known = KnownDirectory::new(&share.join("etcd"), Some(&root.path().join("records")));
+        fs::create_dir_all(share.join("etcd/a-0")).unwrap();
+        known.remember().unwrap();
+        known.check_archive().unwrap().unwrap();
+        // As after a use with the share mounted.
+        fs::write(known.record.as_ref().unwrap(), share.as_os_str().as_bytes()).unwrap();
+        known.check_archive().unwrap().unwrap_err();
+        known.forget().unwrap();
+        known.check_archive().unwrap().unwrap();
+    }
+}
