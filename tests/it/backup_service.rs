@@ -545,6 +545,13 @@ fn an_archiver_sends_its_warnings_to_the_socket_of_the_journal() {
 }
 
 #[test]
+fn a_cron_job_needs_no_usable_home_directory() {
+    let (endpoint, _calls) = snapshot_server(snapshot(true));
+    let said = BackupHost::new(&endpoint).expect(0, "etcd-backup state", &[("HOME", "/dev/null")]);
+    assert!(said.contains("set XDG_STATE_HOME"), "{said}");
+}
+
+#[test]
 fn no_snapshot_is_saved_in_place_of_a_directory_that_has_vanished() {
     let (endpoint, _calls) = snapshot_server(snapshot(true));
     for line in ["etcd-backup", "etcd-backup --now", "etcd-backup state/"] {

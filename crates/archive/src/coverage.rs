@@ -35,6 +35,8 @@ impl Archive {
         scratch: &Path,
     ) -> Result<Coverage<'_>, RecoveryError> {
         let timelines = self.timelines_of(wanted, scratch).await?;
+        self.catalog
+            .require_no_loss(wanted, timelines.first().copied())?;
         let mut rejection = None;
         for timeline in &timelines {
             let mut snapshots = timeline.snapshots.iter().copied();

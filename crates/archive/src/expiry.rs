@@ -3,9 +3,14 @@
 //!
 //! Only links prove a succession. They are deleted last, because they lead to older timelines.
 
+use jiff::SignedDuration;
+
 use super::catalog::Catalog;
 use super::name::{LinkName, Name, TimelineId};
 use super::timeline::Timeline;
+
+/// A cluster that outlives a restore for longer is the original of a copy.
+const OVERLAP_MAX: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The files of the predecessors of `own` that have expired. `has_expired`: whether the retention
 /// keeps nothing of the time at which a timeline has ended.
@@ -46,11 +51,16 @@ fn succeeded(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
         // A cluster may still run while its successor starts on other hosts.
         let forks = later.links.iter().filter(|it| it.fork.is_some());
         let forks = forks.filter_map(|link| Some((link, catalog.timeline(link.to)?)));
+        let forks = forks.filter(|(link, earlier)| {
+            earlier
+                .followed_until()
+                .is_none_or(|it| it.duration_since(link.time) <= OVERLAP_MAX)
+        });
         for (link, earlier) in forks.chain(later.ended_predecessors(catalog)) {
             let is_in = |list: &[&Timeline]| list.iter().any(|it| it.id == earlier.id);
             // A member that has lost its data gets the same ID again, and the earlier timeline may
             // then be the only copy of that data.
-            let is_proved = link.fork.is_some() || is_restored(later);
+            let is_proved = link.fork.is_some() || later.is_restored();
             if is_proved && earlier.id != own && !is_in(&succeeded) {
                 succeeded.push(earlier);
             }
@@ -60,12 +70,4 @@ fn succeeded(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
         }
     }
     succeeded
-}
-
-/// Upstream's restore leaves no ID, but a cluster that was not restored needs an entry for each
-/// revision.
-fn is_restored(timeline: &Timeline) -> bool {
-    let mut snapshots = timeline.snapshots.iter();
-    timeline.id.restore_id.is_of_snapshot()
-        || snapshots.any(|it| it.revision.unsigned_abs() > it.index.saturating_add(1))
 }

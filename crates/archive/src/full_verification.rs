@@ -19,7 +19,6 @@ use super::recovery_error::{RecoveryError, RecoveryFailure};
 use super::retention::day;
 use super::timeline::{Target, Timeline};
 use super::verification::VerificationError;
-use etcd_core::mvcc::KvHash;
 
 /// Files fetched at once.
 const REQUESTS_MAX: usize = 8;
@@ -31,7 +30,7 @@ const LISTINGS_MAX: usize = 4;
 pub enum VerificationScope {
     All,
     /// Those that were due on the days after `since`, up to `now`. A section is due on the day
-    /// after its end, and then once a week. Files whose keys have been discarded are left out.
+    /// after its snapshot, and then once a week. Files whose keys have been discarded are left out.
     Due {
         since: Timestamp,
         now: Timestamp,
@@ -39,12 +38,12 @@ pub enum VerificationScope {
 }
 
 impl VerificationScope {
-    fn includes(self, ends: Timestamp) -> bool {
+    fn includes(self, begins: Timestamp) -> bool {
         match self {
             Self::All => true,
             Self::Due { since, now } => (day(since) + 1..=day(now))
                 .take(7)
-                .any(|today| (today - day(ends)).rem_euclid(7) == 1),
+                .any(|today| (today - day(begins)).rem_euclid(7) == 1),
         }
     }
 }
@@ -69,7 +68,7 @@ impl VerificationError {
     pub fn shows_damage(&self) -> bool {
         match self {
             Self::Recovery(RecoveryError::Failed(RecoveryFailure::Diverged(_))) => true,
-            Self::Recovery(_) | Self::Reader(_) => false,
+            Self::Recovery(_) | Self::Reader(_) | Self::Replay(_) | Self::Hashing(_) => false,
             // An archiver may be about to write what is missing.
             Self::NoSnapshot | Self::NoHash { .. } | Self::LaterState(_) => false,
             _ => (self.file()).is_none_or(|it| matches!(it, FileError::Lost { .. })),
@@ -108,14 +107,6 @@ fn sections(timeline: &Timeline) -> Vec<Section<'_>> {
     }))
 }
 
-/// What was found in one section.
-#[derive(Default)]
-struct CheckedSection {
-    problems: Vec<VerificationError>,
-    /// The hash that its log has led to, which the next snapshot must have.
-    hash: Option<KvHash>,
-}
-
 /// Fails only if the archive cannot be listed. Needs the directory for itself.
 ///
 /// Retention deletes files meanwhile, which joins or removes sections. After a problem, the archive
@@ -150,7 +141,7 @@ pub async fn verify_files<S: Replayed>(
         return Ok(CheckedFiles {
             snapshots: sections.iter().filter_map(|it| it.snapshot).count(),
             log_files: sections.iter().map(|it| it.logs.len()).sum(),
-            problems: found.flat_map(|it| it.problems).chain(unusable).collect(),
+            problems: found.flatten().chain(unusable).collect(),
         });
     }
 }
@@ -158,12 +149,13 @@ pub async fn verify_files<S: Replayed>(
 impl Archive {
     fn due_sections(&self, scope: VerificationScope) -> Vec<Section<'_>> {
         let is_due = |section: &Section<'_>| {
-            let times = section.logs.iter().map(|it| it.time);
-            let ends = times.chain(section.snapshot.map(|it| it.time)).max();
+            // The end of a section would move when retention deletes its log.
+            let first_log = section.logs.first().map(|it| it.time);
+            let begins = section.snapshot.map(|it| it.time).or(first_log);
             let mut keys = section.logs.iter().map(|it| it.keys);
             let is_readable = keys.all(|it| self.keyring.can_read(it))
                 && (section.snapshot).is_none_or(|it| self.keyring.can_read(it.keys));
-            ends.is_some_and(|ends| scope.includes(ends))
+            begins.is_some_and(|it| scope.includes(it))
                 && (is_readable || matches!(scope, VerificationScope::All))
         };
         Vec::from_iter(
@@ -179,24 +171,21 @@ impl Archive {
     async fn check_sections<S: Replayed>(
         &self,
         sections: &[Section<'_>],
-        results: &mut HashMap<String, CheckedSection>,
+        results: &mut HashMap<String, Vec<VerificationError>>,
         scratch: &Path,
     ) -> bool {
         let mut has_problem = false;
-        let mut expected: Option<(KvHash, SnapshotName)> = None;
         for section in sections {
             if let Entry::Vacant(result) = results.entry(section.key()) {
-                let result = result.insert(CheckedSection::default());
-                self.check_logs(section.logs, &mut result.problems).await;
-                match self.check_period::<S>(section, expected, scratch).await {
-                    Ok(hash) => result.hash = hash,
+                let problems = result.insert(Vec::new());
+                self.check_logs(section.logs, problems).await;
+                match self.check_period::<S>(section, scratch).await {
                     // The damaged file is the cause.
-                    Err(VerificationError::Period { .. }) if !result.problems.is_empty() => {}
-                    Err(problem) => result.problems.push(problem),
+                    Err(VerificationError::Period { .. }) if !problems.is_empty() => {}
+                    checked => problems.extend(checked.err()),
                 }
-                has_problem |= !result.problems.is_empty();
+                has_problem |= !problems.is_empty();
             }
-            expected = results[&section.key()].hash.zip(section.next.copied());
         }
         has_problem
     }
@@ -211,30 +200,24 @@ impl Archive {
         }
     }
 
-    /// Returns the hash of the replay, if that has reached the next snapshot.
+    /// Replays up to the next snapshot, which must have the same content.
     async fn check_period<S: Replayed>(
         &self,
         section: &Section<'_>,
-        expected: Option<(KvHash, SnapshotName)>,
         scratch: &Path,
-    ) -> Result<Option<KvHash>, VerificationError> {
+    ) -> Result<(), VerificationError> {
         let (timeline, Some(&snapshot)) = (section.timeline, section.snapshot) else {
-            return Ok(None);
+            return Ok(());
         };
         let state = self
             .load::<S>(&snapshot, scratch)
             .await
             .map_err(Arc::new)??;
-        if let Some((hash, _)) = expected.filter(|(_, of)| *of == snapshot)
-            && !hash.matches(state.content_hash()?.hash)
-        {
-            return Err(VerificationError::SnapshotDiffers { snapshot });
-        }
         let reach = timeline.reach(&snapshot);
         let next = section.next.filter(|it| it.index <= reach);
         let end = next.map_or(reach, |it| it.index);
         if timeline.is_mixed() || end == snapshot.index {
-            return Ok(None);
+            return Ok(());
         }
         let replayed = self.replay_on(state, timeline, &snapshot, Target::Index(end), end);
         let (found, _) = replayed.await?;
@@ -242,13 +225,25 @@ impl Archive {
             let source = Box::new(shortfall);
             return Err(VerificationError::Period { snapshot, source });
         }
+        let Some(&snapshot) = next else {
+            return Ok(());
+        };
         let (_, revision) = found.state.position();
-        match next {
-            Some(&snapshot) if snapshot.revision != revision => {
-                Err(VerificationError::RevisionDiffers { revision, snapshot })
+        if snapshot.revision != revision {
+            return Err(VerificationError::RevisionDiffers { revision, snapshot });
+        }
+        let hash = found.state.content_hash()?;
+        drop(found);
+        match self.load::<S>(&snapshot, scratch).await {
+            Ok(next) => {
+                let is_equal = hash.matches(next?.content_hash()?.hash);
+                is_equal
+                    .then_some(())
+                    .ok_or(VerificationError::SnapshotDiffers { snapshot })
             }
-            Some(_) => Ok(Some(found.state.content_hash()?)),
-            None => Ok(None),
+            // Its own section reports that.
+            Err(FileError::Lost { .. } | FileError::MissingKey { .. }) => Ok(()),
+            Err(error) => Err(Arc::new(error).into()),
         }
     }
 }

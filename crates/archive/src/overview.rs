@@ -1,11 +1,11 @@
 //! What can be restored of one cluster, across its timelines, for a status.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::catalog::Catalog;
 use super::name::TimelineId;
 use super::policy::policy_of;
-use super::retention::Retention;
+use super::retention::{Retention, logged_hours};
 
 /// A period within the window whose times cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,17 +26,34 @@ pub struct Overview {
 }
 
 impl Catalog {
-    /// Covers the timeline and those that it is related to. `None`: nothing of the timeline itself
-    /// can be restored.
+    /// Covers the timelines of its cluster, and their predecessors. `None`: nothing of the
+    /// timeline itself can be restored.
     pub fn overview(&self, newest: TimelineId) -> Option<Overview> {
         let to = self.timeline(newest)?.offered().last()?.logged_until;
         let retention = policy_of(&self.retention).unwrap_or(Retention::DEFAULT);
-        let hours = retention.every_change_hours().min(1 << 20);
-        let begins = to
-            .checked_sub(SignedDuration::from_hours(hours as i64))
-            .ok();
-        let family = self.family(newest);
-        let mut windows = Vec::from_iter(family.iter().flat_map(|it| it.offered()));
+        let mut history = Vec::from_iter(
+            self.timelines
+                .iter()
+                .filter(|it| it.id.cluster_id == newest.cluster_id),
+        );
+        let mut next = 0;
+        while let Some(&later) = history.get(next) {
+            next += 1;
+            for earlier in later.links.iter().filter_map(|it| self.timeline(it.to)) {
+                if history.iter().all(|it| it.id != earlier.id) {
+                    history.push(earlier);
+                }
+            }
+        }
+        // As for retention, hours without a file do not count.
+        let hours = logged_hours(history.iter().copied(), Some(to))
+            .into_iter()
+            .rev();
+        let oldest = hours
+            .take(retention.every_change_hours().saturating_add(1))
+            .min();
+        let begins = oldest.and_then(|it| Timestamp::from_second(it * 3600).ok());
+        let mut windows = Vec::from_iter(history.iter().flat_map(|it| it.offered()));
         windows.retain(|it| Some(it.logged_until) >= begins && it.first_time <= to);
         let logged = Vec::from_iter(windows.iter().map(|it| (it.first_time, it.logged_until)));
         let mut timed = Vec::new();

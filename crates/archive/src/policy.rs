@@ -50,7 +50,8 @@ impl RetentionSettings {
                 hours: self.hours.unwrap_or(unset.hours),
                 days: self.days.unwrap_or(unset.days),
                 weeks: self.weeks.unwrap_or(unset.weeks),
-                window_hours: self.window_hours.unwrap_or(unset.window_hours),
+                window_hours: (self.window_hours)
+                    .unwrap_or(earlier.map_or(0, |it| it.window_hours)),
             }
             .simplified(),
         }

@@ -149,6 +149,8 @@ impl Archive {
             }
             timelines => (timelines?, None),
         };
+        self.catalog
+            .require_no_loss(wanted, timelines.first().copied())?;
         // The others are prefixes of the first, so they may end too early.
         let last_index = timelines.first().map_or(0, |it| it.last_index());
         let of_latest = timelines

@@ -146,6 +146,11 @@ pub enum Ambiguity {
     Clusters(Vec<(ClusterId, Timestamp)>),
     #[error("{}", rivals(*target, choices))]
     Timelines { target: Target, choices: Choices },
+    #[error(
+        "the cluster seems to have lost its data and started again, so its latest state lacks the earlier keys. The first of \
+         these timelines is from before that: {0}"
+    )]
+    Restarted(Choices),
     /// In format 1.
     #[error(
         "{0} has files of two timelines, which an earlier release could not tell apart: restore one of its snapshot files, or \

@@ -387,7 +387,7 @@ fn daily_snapshots(timeline: &Timeline, window: Timestamp) -> Vec<&SnapshotName>
 }
 
 /// The hours up to `now` that have a log file.
-fn logged_hours<'a>(
+pub(super) fn logged_hours<'a>(
     timelines: impl IntoIterator<Item = &'a Timeline>,
     now: Option<Timestamp>,
 ) -> BTreeSet<i64> {

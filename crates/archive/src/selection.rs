@@ -65,6 +65,39 @@ impl Catalog {
         Ok(candidates)
     }
 
+    /// Fails for the latest state of a cluster that has started empty, under the same ID. Whoever
+    /// restores then most likely wants the state before the loss.
+    pub(super) fn require_no_loss(
+        &self,
+        wanted: &RecoveryOptions,
+        newest: Option<&Timeline>,
+    ) -> Result<(), Ambiguity> {
+        let is_open = wanted.target == Target::Latest && wanted.selector.is_none();
+        let Some(newest) = newest.filter(|it| is_open && !it.is_restored()) else {
+            return Ok(());
+        };
+        // After a gap, the same life continues in another timeline.
+        let mut first = newest;
+        for earlier in self.timelines.iter().rev() {
+            let is_earlier = earlier.id.cluster_id == newest.id.cluster_id
+                && earlier.id.generation < first.id.generation
+                && earlier.followed_until() <= first.begins()
+                && !earlier.snapshots.is_empty();
+            if !is_earlier {
+                continue;
+            }
+            let began_at = first.snapshots.first().map(|it| it.revision);
+            let mut reached = earlier.snapshots.iter().map(|it| it.revision).max();
+            // The names of format 1 give only an upper bound.
+            reached = reached.max(earlier.tip().and_then(|it| Some(it.proof?.revision)));
+            if first.parent().is_none() && began_at.is_some() && began_at < reached {
+                return Err(Ambiguity::Restarted(Choices::of(&[earlier, newest])));
+            }
+            first = earlier;
+        }
+        Ok(())
+    }
+
     fn require_one_cluster(&self, timelines: &[&Timeline]) -> Result<(), Ambiguity> {
         // An archiver that was stopped before its first snapshot has left nothing to choose.
         let mut timelines = timelines.to_vec();

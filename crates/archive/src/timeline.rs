@@ -109,6 +109,14 @@ impl Timeline {
         links.find_map(|link| link.fork.map(|fork| (link.to, fork.0, fork.1)))
     }
 
+    /// Upstream's restore leaves no ID, but a cluster that was not restored needs an entry for each
+    /// revision.
+    pub(super) fn is_restored(&self) -> bool {
+        let mut snapshots = self.snapshots.iter();
+        self.id.restore_id.is_of_snapshot()
+            || snapshots.any(|it| it.revision.unsigned_abs() > it.index.saturating_add(1))
+    }
+
     fn all_snapshots(&self) -> impl Iterator<Item = &SnapshotName> {
         let unusable = self.unusable.iter().filter_map(|name| match name {
             Name::Snapshot(snapshot) => Some(snapshot),

@@ -19,6 +19,15 @@ assert_no_archiver() {
     done
 }
 
+scenario_backup_unmounted() {
+    local state=/var/lib/private/etcd-backup
+    install_packages
+    quietly m1 "systemctl start etcd-backup-now; mount -t tmpfs tmpfs $state; systemctl start etcd-backup-now; umount $state" 120
+    ! sh_in m1 'systemctl start etcd-backup-now' 120 &>"$work/output" || fail "a snapshot is saved beneath the mount point"
+    until_in m1 'journalctl -u etcd-backup-now | grep vanished' || fail "the journal does not name the cause"
+    quietly m1 'rm /var/cache/etcd-backup/*; systemctl start etcd-backup-now' 120
+}
+
 scenario_archive_reboot() {
     halt m1
     add_disk m1

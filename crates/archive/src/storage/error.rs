@@ -78,7 +78,7 @@ impl fmt::Display for VanishedLocation {
                 escaped(&shell_word(&record.to_string_lossy()))
             )?;
         }
-        write!(f, "start the backup again")
+        write!(f, "restart the service, or repeat the command")
     }
 }
 

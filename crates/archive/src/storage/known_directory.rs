@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use super::error::VanishedLocation;
 use crate::name::{MARKER, is_timeline};
@@ -52,28 +52,24 @@ impl KnownDirectory {
         }
     }
 
-    /// Records the present mount. It must be the right one, or the directory must be missing.
+    /// Records the present mount. It must be the right one, if a record exists.
     pub fn remember(&self) -> io::Result<()> {
         let Some(record) = &self.record else {
             return Ok(());
         };
-        let mount = self
-            .resolve()?
-            .map_or_else(|| "/".into(), |(_, mount)| mount);
-        if self.recorded_mount()?.as_ref() == Some(&mount) {
+        let (_, mount) = self.resolve()?;
+        if self.recorded_mount().as_ref() == Some(&mount) {
             return Ok(());
         }
         fs::create_dir_all(parent_of(record))?;
         replace_file(&RealDisk, record, mount.as_os_str().as_bytes())
     }
 
-    /// Fails if the directory is missing, or if it is no longer on its mount.
+    /// Fails if the file system on which the directory was is not mounted.
     pub fn check_mount(&self) -> Presence {
-        let Some((real, mount)) = self.resolve()? else {
-            return Ok(Err(self.vanished()));
-        };
+        let (real, mount) = self.resolve()?;
         let is_unmounted = |it: PathBuf| real.starts_with(&it) && !mount.starts_with(&it);
-        if self.recorded_mount()?.is_some_and(is_unmounted) {
+        if self.recorded_mount().is_some_and(is_unmounted) {
             return Ok(Err(self.vanished()));
         }
         Ok(Ok(()))
@@ -85,7 +81,11 @@ impl KnownDirectory {
         if let Err(vanished) = self.check_mount()? {
             return Ok(Err(vanished));
         }
-        for entry in self.path.read_dir()? {
+        let entries = match self.path.read_dir() {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Err(self.vanished())),
+            entries => entries?,
+        };
+        for entry in entries {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
             let is_snapshot = name.starts_with("etcd-") && name.contains("Z-rev");
@@ -116,30 +116,38 @@ impl KnownDirectory {
         }
     }
 
-    fn recorded_mount(&self) -> io::Result<Option<PathBuf>> {
-        match self.record.as_ref().map(fs::read) {
-            Some(Ok(path)) => Ok(Some(OsString::from_vec(path).into())),
-            Some(Err(error)) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Ok(None),
-        }
+    /// A record that cannot be read cannot be written either, which [`Self::remember`] reports.
+    fn recorded_mount(&self) -> Option<PathBuf> {
+        let path = fs::read(self.record.as_ref()?).ok()?;
+        Some(OsString::from_vec(path).into())
     }
 
-    /// The path without links, and where its file system begins. Devices decide, because a unit's
-    /// sandbox adds bind mounts. `None`: it is missing.
-    fn resolve(&self) -> io::Result<Option<(PathBuf, PathBuf)>> {
-        let real = match self.path.canonicalize() {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            real => real?,
-        };
-        let (device, mut mount) = (real.metadata()?.dev(), &*real);
-        for parent in real.ancestors() {
-            if parent.metadata()?.dev() != device {
-                break;
-            }
-            mount = parent;
-        }
-        Ok(Some((real.clone(), mount.to_owned())))
+    /// The path without links, and the highest of its parents on the same device. A unit's sandbox
+    /// adds mounts in between.
+    fn resolve(&self) -> io::Result<(PathBuf, PathBuf)> {
+        let real = resolved(&std::path::absolute(&self.path)?);
+        let existing = real
+            .ancestors()
+            .filter_map(|it| Some((it, it.metadata().ok()?.dev())));
+        let existing = Vec::from_iter(existing);
+        let highest = existing.iter().rfind(|it| it.1 == existing[0].1);
+        let mount = highest.map_or_else(|| "/".into(), |it| it.0.to_owned());
+        Ok((real, mount))
     }
+}
+
+/// An absolute path without links, as far as it exists.
+pub fn resolved(path: &Path) -> PathBuf {
+    let mut resolved = PathBuf::new();
+    for component in path.components() {
+        if component == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(component);
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    resolved
 }
 
 #[cfg(test)]

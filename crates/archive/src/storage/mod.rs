@@ -32,7 +32,7 @@ pub(crate) use decrypting::Decrypting;
 pub use directory::{ScratchDirectory, scratch_in};
 pub use error::{AccessError, BucketError, LocationError, StorageError, VanishedLocation};
 pub use interface::{RetryNotice, Storage};
-pub use known_directory::KnownDirectory;
+pub use known_directory::{KnownDirectory, resolved};
 
 use etcd_base::secrets::without_secrets;
 

@@ -3,14 +3,14 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use nix::unistd::{Group, User};
+use nix::unistd::{AccessFlags, Group, User, access};
 use tokio::process::Command;
 
 use super::units::{ARCHIVER, STATE_DIRECTORY};
 use crate::host::service::property;
 use crate::host::{Host, Outcome};
-use etcd_archive::storage::is_bucket;
-use etcd_tools::backup::{is_unused, resolved};
+use etcd_archive::storage::{is_bucket, resolved};
+use etcd_tools::backup::is_unused;
 
 /// A service with `DynamicUser=` has its own.
 const PRIVATE: [&str; 3] = ["/tmp", "/var/tmp", "/run/credentials"];
@@ -59,6 +59,8 @@ pub(super) async fn check_location(host: &Host, location: &str) -> Outcome {
         .skip(usize::from(!is_used))
         .find(|it| it.is_dir());
     let existing = existing.unwrap_or(&real);
+    // Where root may not create the directory, as with root_squash, the service does.
+    let is_used = is_used || access(existing, AccessFlags::W_OK).is_err();
     let mut test = as_archiver(host, existing).await?;
     test.args(["test", if is_used { "-w" } else { "-x" }])
         .arg(existing);
@@ -67,7 +69,7 @@ pub(super) async fn check_location(host: &Host, location: &str) -> Outcome {
     }
     let existing = existing.display();
     Err(if is_used {
-        format!("the archiver's user cannot write to {existing}: use a new or empty directory in a place that everybody can enter")
+        format!("the archiver's user cannot write to {existing}: let it write there, or use a new or empty directory in a place that everybody can enter")
     } else {
         format!("the archiver's user cannot enter {existing}: let everybody enter it and its parents with chmod o+x, or use another location")
     }

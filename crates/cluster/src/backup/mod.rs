@@ -250,15 +250,18 @@ impl Host {
         Ok(catalog.check_writer(is_encrypting)?)
     }
 
-    /// Fails if this is the archive of the service with this state directory, and has vanished.
+    /// Fails if the present archive of a service has vanished, or an earlier one is not mounted.
     /// Provisioning repeats a set-up unattended, which must not start an archive in a mount point.
     pub(super) fn require_known_location(&self, state: &str, location: &str) -> Outcome {
         let known = known_archive(&self.path(state), location);
-        if let Some(known) = known.filter(|it| it.is_known())
-            && self.archives_to(location)?
-        {
+        if let Some(known) = known.filter(|it| it.is_known()) {
+            let checked = if self.archives_to(location)? {
+                known.check_archive()
+            } else {
+                known.check_mount()
+            };
             // With root_squash, only the archiver can tell.
-            known.check_archive().unwrap_or(Ok(()))?;
+            checked.unwrap_or(Ok(()))?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use nix::libc::O_DIRECTORY;
 use nix::sys::stat::{Mode, umask};
@@ -21,6 +21,7 @@ use super::settings::{
     state_directory,
 };
 use crate::archive_keys::{IDENTITY_VARIABLE, variable};
+use etcd_archive::storage::resolved;
 use etcd_archive::{MARKER, PathError};
 use etcd_base::go::escape_controls;
 use etcd_config::replacement::Installation;
@@ -132,20 +133,6 @@ fn create_archive_directory(archive: &Path, state: &Path) -> Result<(), BackupEr
     };
     let restricted = directory.set_permissions(Permissions::from_mode(0o700));
     Ok(restricted.map_err(failed("chmod", archive))?)
-}
-
-/// An absolute path without links, as far as it exists.
-pub fn resolved(path: &Path) -> PathBuf {
-    let mut resolved = PathBuf::new();
-    for component in path.components() {
-        if component == Component::ParentDir {
-            resolved.pop();
-        } else {
-            resolved.push(component);
-            resolved = resolved.canonicalize().unwrap_or(resolved);
-        }
-    }
-    resolved
 }
 
 /// Leaves nothing behind where root cannot own files.

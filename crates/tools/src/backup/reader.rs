@@ -131,7 +131,13 @@ impl FileReader {
             let read = self
                 .file(original)
                 .and_then(|mut it| it.read_to_end(&mut contents));
-            read.map_err(failed("read", original))?;
+            let explained = |error: io::Error| match error.kind() {
+                ErrorKind::PermissionDenied => io::Error::other(format!(
+                    "{error}: only a file that /{SETTINGS} names is opened"
+                )),
+                _ => error,
+            };
+            read.map_err(explained).map_err(failed("read", original))?;
             fs::write(copy, contents).map_err(failed("write", copy))?;
         }
         Ok(())

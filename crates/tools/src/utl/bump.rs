@@ -214,11 +214,11 @@ impl Bump {
 impl BumpedRevision {
     /// Rejects a revision that is too low, unless this may be a further member of a cluster that
     /// was restored in the same way.
-    pub(super) fn check(&self, restore_id: RestoreId) -> Result<(), BoxError> {
+    pub(super) fn check(&self, restore_id: Option<RestoreId>) -> Result<(), BoxError> {
         let (Some(revision), Some((highest, restores))) = (self.revision, &self.too_low) else {
             return Ok(());
         };
-        if !restores.contains(&restore_id) {
+        if restore_id.is_none_or(|it| !restores.contains(&it)) {
             return Err(format!(
                 "--bump-revision={} leads to revision {}, but clients may have seen revision {highest}: use --bump-revision=auto",
                 self.amount, revision.main
@@ -283,7 +283,7 @@ mod tests {
             Bump::By(amount)
                 .raise(5, known(20, 900))
                 .unwrap()
-                .check(RestoreId(id))
+                .check(Some(RestoreId(id)))
         };
         let rejected = admit(15, 8).unwrap_err().to_string();
         assert!(rejected.contains("may have seen revision 20"), "{rejected}");

@@ -16,7 +16,7 @@ use crate::progress;
 use crate::recovery_flags::{self, ACCEPT_EARLIER, AT, REVISION, TIMELINE};
 use crate::scratch::private_scratch;
 use etcd_base::disk::{RealDisk, follow_links, parent_of};
-use etcd_base::types::{BoxError, RestoreId};
+use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_storage::bbolt::{write_offline_snapshot_beside, write_snapshot_beside};
@@ -128,7 +128,7 @@ async fn save_archived(invocation: &Invocation, to: &Path) -> Result<i64, Failur
         let replay = located.replay.ok_or("the source is not an archive")?;
         let revision = replay.revision();
         let bumped = bump.raise(revision, located.known)?;
-        bumped.check(RestoreId::default())?;
+        bumped.check(None)?;
         let database = replay.finish()?;
         let Some(raised) = bumped.revision else {
             write_snapshot_beside(&database.frozen()?, &to)?.install()?;

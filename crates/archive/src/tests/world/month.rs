@@ -229,7 +229,19 @@ fn only_a_timeline_with_a_proved_successor_expires() {
                 assert!(timeline.snapshots.iter().any(|it| it.is_kept));
                 timeline.logs.len() + timeline.snapshots.iter().filter(|it| !it.is_kept).count()
             };
-            world.pass_hours(29).await;
+            world.pass_hours(1).await;
+            if cluster_id == 0xa {
+                let (archive, latest) = (
+                    world.open(&world.files()).await,
+                    wanted(Target::Latest, None),
+                );
+                let found = archive
+                    .recover::<Model>(&latest, world.scratch.path())
+                    .await;
+                let is_asked = found.is_err_and(|it| it.to_string().contains("lost its data"));
+                assert_eq!(is_asked, !is_restored);
+            }
+            world.pass_hours(28).await;
             assert!(periodic(&world) > 2, "it has expired within the window");
             world.pass_hours(5).await;
             assert_eq!(
@@ -239,7 +251,10 @@ fn only_a_timeline_with_a_proved_successor_expires() {
                 world.files().keys()
             );
             let archive = world.open(&world.files()).await;
-            let latest = wanted(Target::Latest, None);
+            let latest = wanted(
+                Target::Latest,
+                archive.catalog.timelines.last().map(|it| it.id),
+            );
             let found = archive.recover::<Model>(&latest, world.scratch.path());
             assert_eq!(
                 found.await.unwrap().state,
@@ -263,5 +278,51 @@ fn an_archive_is_started_without_encryption_only_if_that_is_allowed() {
             world.stop_in_order(0).await;
             assert_eq!(world.files().len() > before, is_written);
         }
+    });
+}
+
+#[test]
+fn an_outage_that_is_longer_than_the_window_is_a_gap() {
+    in_virtual_time(async {
+        let mut world = archived_member(0, Some(30));
+        world.start(0);
+        world.pass_hours(2).await;
+        world.stop_in_order(0).await;
+        world.happen(Event::Write).await;
+        let life = world.sites[0].borrow().clone();
+        let last = life.borrow().state().index;
+        life.borrow_mut().members[0].released = last;
+        advance(Duration::from_secs(40 * 3600)).await;
+        world.start(0);
+        world.pass_hours(2).await;
+        let catalog = world.listed();
+        let overview = catalog.overview(catalog.timelines[1].id).unwrap();
+        let is_outage = |it: &crate::WindowGap| {
+            !it.has_revisions && it.to.duration_since(it.from).as_hours() >= 39
+        };
+        assert!(overview.gaps.iter().any(is_outage), "{overview:?}");
+    });
+}
+
+#[test]
+fn a_time_in_a_short_restart_is_exact_or_refused() {
+    in_virtual_time(async {
+        let mut world = archived_member(0, None);
+        world.start(0);
+        sleep(Duration::from_secs(20)).await;
+        world.stop_in_order(0).await;
+        let life = world.sites[0].borrow().clone();
+        life.borrow_mut().put(Some(0), 1, world.clock.now());
+        sleep(Duration::from_millis(50)).await;
+        let wanted = wanted(Target::Time(at_millisecond(world.clock.now())), None);
+        sleep(Duration::from_millis(50)).await;
+        world.start(0);
+        sleep(Duration::from_secs(20)).await;
+        let archive = world.open(&world.files()).await;
+        let found = archive
+            .recover::<Model>(&wanted, world.scratch.path())
+            .await;
+        let content = life.borrow().state().content;
+        assert!(found.ok().is_none_or(|it| it.state.content == content));
     });
 }

@@ -541,7 +541,7 @@ impl NewMember<'_> {
     }
 
     fn write_log(&self, disk: &Arc<dyn Disk>, restore_id: RestoreId) -> Result<(), BoxError> {
-        self.bumped.check(restore_id)?;
+        self.bumped.check(Some(restore_id))?;
         // etcd's raft starts from this file, and its tools read the log from there.
         let (new_cluster, snap_dir) = (self.new_cluster, self.member_dir.join("snap"));
         let (at, members) = (

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::archive_keys::variable;
 use crate::backup::{DATA_VARIABLE, WAL_VARIABLE, configured_variables};
+use etcd_archive::storage::resolved;
 use etcd_base::disk::with_suffix;
 use etcd_platform::diagnostic::shell_word;
 
@@ -40,15 +41,19 @@ impl MemberPaths {
     pub(super) fn steps(&self, restored: &Self) -> Option<String> {
         let word = |path: &Path| shell_word(&path.to_string_lossy());
         let new = restored.member.as_ref()?;
-        let member = self.member.as_ref().filter(|it| *it != new);
-        let wal = Some(&self.wal).filter(|it| **it != restored.wal);
+        let member = self
+            .member
+            .as_ref()
+            .filter(|it| resolved(it) != resolved(new));
+        let wal = Some(&self.wal).filter(|it| resolved(it) != resolved(&restored.wal));
         let replaced = Vec::from_iter(member.into_iter().chain(wal));
         let aside = unused_name(replaced.first()?);
         let [aside, aside_wal] = [word(&aside), word(&aside.join("wal"))];
         let places = Vec::from_iter(replaced.iter().map(|it| word(it))).join(" ");
-        let mut commands = vec![format!(
-            "mkdir -p -m 700 {places} && mkdir -m 700 {aside} {aside_wal}"
-        )];
+        let mut commands = vec![
+            format!("test -d {} && test -d {}", word(new), word(&restored.wal)),
+            format!("mkdir -p -m 700 {places} && mkdir -m 700 {aside} {aside_wal}"),
+        ];
         if let Some(wal) = wal {
             let (wal, new) = (word(wal), word(&restored.wal));
             commands.push(format!(
@@ -63,8 +68,12 @@ impl MemberPaths {
             ));
             commands.push(format!("mv {new}/* {member}/ && rmdir {new}"));
         }
-        let owner = replaced[0].ancestors().find_map(|it| it.metadata().ok())?;
-        if owner.uid() != 0 {
+        let existing = |path: &&PathBuf| path.ancestors().find_map(|it| it.metadata().ok());
+        if let Some(owner) = replaced
+            .iter()
+            .filter_map(existing)
+            .find(|it| it.uid() != 0)
+        {
             commands.push(format!(
                 "chown -RH {}:{} {places}",
                 owner.uid(),
@@ -72,13 +81,14 @@ impl MemberPaths {
             ));
         }
         let mut text = format!(
-            "Once all members are stopped, put the restored data in place on this host:\n  {}",
+            "If this is to replace the member in {}, run these commands on this host once all members are stopped:\n  {}",
+            word(replaced[0]),
             commands.join(" &&\n  ")
         );
         if self.member.is_none() {
             text += &format!(
-                "\nThen replace the directory member in etcd's data directory with {}.",
-                word(new)
+                "\nThen replace the directory member/snap in etcd's data directory with {}.",
+                word(&new.join("snap"))
             );
         }
         Some(text)
@@ -117,7 +127,9 @@ mod tests {
                     MemberPaths { member, wal }
                 };
                 let old = create("my data/member", old_wal, "1.wal");
-                assert_eq!(old.steps(&old), None);
+                std::os::unix::fs::symlink(".", root.path().join("link")).unwrap();
+                let in_place = create("link/my data/member", &format!("link/{old_wal}"), "1.wal");
+                assert_eq!(old.steps(&in_place), None);
                 // The second restore finds the remains of the first.
                 for segment in ["2.wal", "3.wal", "lost.wal"] {
                     if segment == "lost.wal" {
