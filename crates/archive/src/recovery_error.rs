@@ -146,17 +146,30 @@ pub enum Ambiguity {
     Clusters(Vec<(ClusterId, Timestamp)>),
     #[error("{}", rivals(*target, choices))]
     Timelines { target: Target, choices: Choices },
+    /// Each timeline with the time of its last file, and its highest revision.
     #[error(
-        "the cluster seems to have lost its data and started again, so its latest state lacks the earlier keys. The first of \
-         these timelines is from before that: {0}"
+        "the newest timeline began at a lower revision than an earlier one has, so the cluster may have lost its data: choose \
+         with {}. If it was started anew on purpose, move the earlier directories out of the archive",
+        timeline_flags(.0)
     )]
-    Restarted(Choices),
+    Restarted(Vec<(TimelineId, Timestamp, i64)>),
     /// In format 1.
     #[error(
         "{0} has files of two timelines, which an earlier release could not tell apart: restore one of its snapshot files, or \
          move the files of the other timeline away"
     )]
     Mixed(TimelineId),
+}
+
+fn timeline_flags(timelines: &[(TimelineId, Timestamp, i64)]) -> String {
+    let flags = timelines.iter().map(|(id, until, revision)| {
+        format!(
+            "--timeline={} (until {}, revision {revision})",
+            id.selector(),
+            local(*until)
+        )
+    });
+    Vec::from_iter(flags).join(" or ")
 }
 
 fn cluster_flags(clusters: &[(ClusterId, Timestamp)]) -> String {

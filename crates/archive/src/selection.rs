@@ -65,37 +65,38 @@ impl Catalog {
         Ok(candidates)
     }
 
-    /// Fails for the latest state of a cluster that has started empty, under the same ID. Whoever
+    /// Fails for the latest state of a cluster that has started empty. Whoever
     /// restores then most likely wants the state before the loss.
     pub(super) fn require_no_loss(
         &self,
         wanted: &RecoveryOptions,
         newest: Option<&Timeline>,
     ) -> Result<(), Ambiguity> {
-        let is_open = wanted.target == Target::Latest && wanted.selector.is_none();
-        let Some(newest) = newest.filter(|it| is_open && !it.is_restored()) else {
+        let selected = self
+            .selected(wanted.selector.as_deref())
+            .unwrap_or_default();
+        let is_open = wanted.target == Target::Latest && selected.len() > 1;
+        let is_unexplained = |it: &&Timeline| !it.is_restored() && it.parent().is_none();
+        let Some(newest) = newest.filter(|_| is_open).filter(is_unexplained) else {
             return Ok(());
         };
-        // After a gap, the same life continues in another timeline.
-        let mut first = newest;
-        for earlier in self.timelines.iter().rev() {
-            let is_earlier = earlier.id.cluster_id == newest.id.cluster_id
-                && earlier.id.generation < first.id.generation
-                && earlier.followed_until() <= first.begins()
-                && !earlier.snapshots.is_empty();
-            if !is_earlier {
-                continue;
-            }
-            let began_at = first.snapshots.first().map(|it| it.revision);
-            let mut reached = earlier.snapshots.iter().map(|it| it.revision).max();
-            // The names of format 1 give only an upper bound.
-            reached = reached.max(earlier.tip().and_then(|it| Some(it.proof?.revision)));
-            if first.parent().is_none() && began_at.is_some() && began_at < reached {
-                return Err(Ambiguity::Restarted(Choices::of(&[earlier, newest])));
-            }
-            first = earlier;
+        let mut family = self.family(newest.id);
+        family.retain(|it| !it.snapshots.is_empty());
+        let began_at = newest.snapshots.first().map_or(i64::MAX, |it| it.revision);
+        let had_more = |it: &&Timeline| {
+            // The log of format 1 names no revision, and would be overestimated.
+            let of_log = it.tip().and_then(|tip| Some(tip.proof?.revision));
+            let mut revisions = it.snapshots.iter().map(|it| it.revision).chain(of_log);
+            it.id != newest.id
+                && it.followed_until() <= newest.begins()
+                && revisions.any(|it| it > began_at)
+        };
+        if !family.iter().any(had_more) {
+            return Ok(());
         }
-        Ok(())
+        let describe =
+            |it: &&Timeline| (it.id, it.ends().unwrap_or_default(), it.highest_revision());
+        Err(Ambiguity::Restarted(family.iter().map(describe).collect()))
     }
 
     fn require_one_cluster(&self, timelines: &[&Timeline]) -> Result<(), Ambiguity> {

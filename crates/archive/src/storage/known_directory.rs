@@ -126,10 +126,14 @@ impl KnownDirectory {
     /// adds mounts in between.
     fn resolve(&self) -> io::Result<(PathBuf, PathBuf)> {
         let real = resolved(&std::path::absolute(&self.path)?);
-        let existing = real
-            .ancestors()
-            .filter_map(|it| Some((it, it.metadata().ok()?.dev())));
-        let existing = Vec::from_iter(existing);
+        let mut existing = Vec::new();
+        for path in real.ancestors() {
+            match path.metadata() {
+                Ok(found) => existing.push((path, found.dev())),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
         let highest = existing.iter().rfind(|it| it.1 == existing[0].1);
         let mount = highest.map_or_else(|| "/".into(), |it| it.0.to_owned());
         Ok((real, mount))

@@ -53,14 +53,12 @@ pub(super) async fn check_location(host: &Host, location: &str) -> Outcome {
         )
         .into());
     }
-    let is_used = real.is_dir() && !is_unused(&real).unwrap_or(false);
-    let existing = real
-        .ancestors()
-        .skip(usize::from(!is_used))
-        .find(|it| it.is_dir());
-    let existing = existing.unwrap_or(&real);
-    // Where root may not create the directory, as with root_squash, the service does.
-    let is_used = is_used || access(existing, AccessFlags::W_OK).is_err();
+    let existing = real.ancestors().find(|it| it.is_dir()).unwrap_or(&real);
+    // Where root may not write, as with root_squash, the service must.
+    let is_used = existing == real && !is_unused(&real).unwrap_or(false)
+        || access(existing, AccessFlags::W_OK).is_err();
+    let parent = real.parent().filter(|_| existing == real && !is_used);
+    let existing = parent.unwrap_or(existing);
     let mut test = as_archiver(host, existing).await?;
     test.args(["test", if is_used { "-w" } else { "-x" }])
         .arg(existing);

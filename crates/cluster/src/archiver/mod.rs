@@ -58,7 +58,8 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let recovery_keys = recovery_keys(&options.backup_recipient)?;
     begin(host).await?;
     let location = options.backup_to;
-    host.require_known_location(STATE_DIRECTORY, &location)?;
+    host.require_known_location(STATE_DIRECTORY, &location)
+        .await?;
     let request = ArchiveRequest {
         location: location.clone(),
         window: options.backup_window.clone(),

@@ -50,7 +50,7 @@ pub(crate) async fn run(host: &Host) -> Outcome {
     report.field("verification", verification.as_ref().map(as_json));
 
     report.field("window", Value::Null);
-    host.require_known_location(state, &location)?;
+    host.require_known_location(state, &location).await?;
     let catalog = list(host, &location).await?;
     let overview = overview(
         &catalog,

@@ -89,7 +89,8 @@ impl Archiving {
                  choose a new one, because the two services have different users"
                 .into());
         }
-        host.require_known_location(STATE_DIRECTORY, &location)?;
+        host.require_known_location(STATE_DIRECTORY, &location)
+            .await?;
         let contents = host.requested_settings(&request)?;
         let variables = config::variables(&contents)?;
         let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();

@@ -16,7 +16,7 @@ use super::host::{Host, Outcome};
 use super::plan::Steps;
 use crate::host::service::MEMBER;
 use etcd_archive::Catalog;
-use etcd_archive::storage::{self, LocationError, Storage, StorageError};
+use etcd_archive::storage::{self, KnownDirectory, LocationError, Storage, StorageError};
 use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_pki::{files, names, random_hex};
@@ -252,16 +252,23 @@ impl Host {
 
     /// Fails if the present archive of a service has vanished, or an earlier one is not mounted.
     /// Provisioning repeats a set-up unattended, which must not start an archive in a mount point.
-    pub(super) fn require_known_location(&self, state: &str, location: &str) -> Outcome {
+    pub(super) async fn require_known_location(&self, state: &str, location: &str) -> Outcome {
         let known = known_archive(&self.path(state), location);
         if let Some(known) = known.filter(|it| it.is_known()) {
-            let checked = if self.archives_to(location)? {
-                known.check_archive()
+            let check = if self.archives_to(location)? {
+                KnownDirectory::check_archive
             } else {
-                known.check_mount()
+                KnownDirectory::check_mount
             };
-            // With root_squash, only the archiver can tell.
-            checked.unwrap_or(Ok(()))?;
+            // A share may never respond.
+            let checking = tokio::task::spawn_blocking(move || check(&known));
+            let Ok(checked) = tokio::time::timeout(self.timeout(), checking).await else {
+                return Err(
+                    unusable(location, ArchiveAccessError::NoResponse(self.timeout())).into(),
+                );
+            };
+            // With root_squash, only the archiver can tell. A listing shows other errors.
+            checked?.unwrap_or(Ok(()))?;
         }
         Ok(())
     }

@@ -124,7 +124,9 @@ pub(crate) enum BackupError {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VerificationFailure {
     #[error(transparent)]
-    Scratch(#[from] PathError),
+    File(#[from] PathError),
+    #[error(transparent)]
+    Vanished(#[from] VanishedLocation),
     #[error("less than {} was left in {}: free some space", HumanBytes(*floor_bytes), path.display())]
     NoSpace { floor_bytes: u64, path: PathBuf },
     #[error("cannot run etcdutl: {0}")]

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::details::verified_location;
+use super::details::{LAST_SENT, verified_location};
 use super::error::{BackupError, failed};
 use super::log;
 use crate::archive_keys::variable;
@@ -30,7 +30,8 @@ pub fn known_archive(state: &Path, location: &str) -> Option<KnownDirectory> {
 /// Creates the first record. 0.7.0 has named its location only in the result of a verification.
 pub(super) fn migrate_records(state: &Path) -> io::Result<()> {
     let records = archive_records(state);
-    let earlier = verified_location(state).filter(|_| !records.exists());
+    let has_archived = state.join(LAST_SENT).exists();
+    let earlier = verified_location(state).filter(|_| has_archived && !records.exists());
     let Some(known) = earlier.and_then(|it| known_archive(state, &it)) else {
         return Ok(());
     };

@@ -17,8 +17,8 @@ use super::known_location::{known_archive, migrate_records};
 use super::log;
 use super::permissions::{settings_file, warn_if_exposed};
 use super::settings::{
-    CONNECTION_FILE, CONNECTION_PREFIX, KEY_VARIABLES, LOCATION_VARIABLE, runtime_directory,
-    state_directory,
+    CA_VARIABLE, CONNECTION_FILE, CONNECTION_PREFIX, KEY_VARIABLES, LOCATION_VARIABLE,
+    runtime_directory, state_directory,
 };
 use crate::archive_keys::{IDENTITY_VARIABLE, variable};
 use etcd_archive::storage::resolved;
@@ -69,6 +69,10 @@ pub(crate) fn prepare() -> Result<(), BackupError> {
         key.iter().for_each(|key| warn_if_exposed(key));
         runtime.copy(name, key)?;
     }
+    runtime.copy(
+        CA_VARIABLE,
+        std::env::var_os(CA_VARIABLE).map(PathBuf::from),
+    )?;
     // For snapshots on a host that has joined an encrypting cluster without settings of its own.
     let store = PkiStore::below(&host_root());
     let lacks_settings = location.is_none() && variable(IDENTITY_VARIABLE, &[]).is_none();
@@ -326,6 +330,8 @@ mod tests {
         let archive = state.path().join("share/etcd");
         let location = archive.to_str().unwrap();
         crate::backup::details::record_verification(state.path(), location, None, None).unwrap();
+        fs::create_dir(state.path().join("queue")).unwrap();
+        fs::write(state.path().join(crate::backup::LAST_SENT), "").unwrap();
         create_archive_directory(&archive, state.path()).unwrap();
         assert!(!state.path().join("share").exists());
         known_archive(state.path(), location)

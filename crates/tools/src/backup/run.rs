@@ -11,7 +11,6 @@ use nix::sys::stat::{Mode, umask};
 
 use super::archiver::{ArchiverError, ArchiverOptions, ArchiverSignals, archive};
 use super::error::{BackupError, failed};
-use super::known_location::known_archive;
 use super::members::BackupSources;
 use super::reader::FileReader;
 use super::settings::{
@@ -47,10 +46,6 @@ pub(crate) async fn run(options: RunOptions) -> Result<(), BackupError> {
     let location = variable(LOCATION_VARIABLE, &[]).filter(|_| settings.is_service);
     if options.task == BackupTask::Verify {
         let location = location.ok_or(BackupError::NothingToVerify)?;
-        // An older copy beneath a mount point would pass.
-        if let Some(known) = known_archive(&settings.directory, &location) {
-            known.check_mount()??;
-        }
         return verification::verify(&settings, &location).await;
     }
     let reader = FileReader::of_unit(&mut settings)?;

@@ -40,6 +40,8 @@ pub(super) const KEY_VARIABLES: [&str; 4] = [
     "GOOGLE_APPLICATION_CREDENTIALS",
     IDENTITY_VARIABLE,
 ];
+/// Names the CAs of an object store. A unit gets a copy of that file, too.
+pub(super) const CA_VARIABLE: &str = "AWS_CA_BUNDLE";
 /// The file in a unit's runtime directory with the variables for this host's member.
 pub(super) const CONNECTION_FILE: &str = "connection";
 const KEEP_VARIABLES: [&str; 3] = [
@@ -202,6 +204,7 @@ fn left_to_the_file() -> Result<BTreeMap<String, String>, SettingsError> {
 fn handed_over(runtime: &Path) -> Result<BTreeMap<String, String>, SettingsError> {
     let copied = KEY_VARIABLES
         .into_iter()
+        .chain([CA_VARIABLE])
         .filter(|name| runtime.join(name).is_file());
     let copies = copied.map(|name| (name.to_owned(), runtime.join(name).display().to_string()));
     let path = runtime.join(CONNECTION_FILE);

@@ -14,6 +14,7 @@ use tracing::Level;
 
 use super::details::{LAST_SENT, last_passed, record_unknown_failure, record_verification};
 use super::error::{BackupError, VerificationFailure, failed};
+use super::known_location::known_archive;
 use super::log;
 use super::member_disk::shared_disk;
 use super::settings::{BackupSettings, state_directory};
@@ -103,6 +104,12 @@ async fn restore(
     passed: Option<Timestamp>,
     scratch: &Path,
 ) -> Result<(), VerificationFailure> {
+    // An older copy beneath a mount point would pass.
+    if let Some(known) = known_archive(&settings.directory, location) {
+        known
+            .check_mount()
+            .map_err(failed("stat", location.as_ref()))??;
+    }
     fs::create_dir(scratch).map_err(failed("mkdir", scratch))?;
     // A small disk still has room for a small database.
     let floor_bytes = VERIFICATION_FREE_BYTES_MIN.min(free_bytes(scratch)? / 2);

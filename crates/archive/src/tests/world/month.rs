@@ -326,3 +326,39 @@ fn a_time_in_a_short_restart_is_exact_or_refused() {
         assert!(found.ok().is_none_or(|it| it.state.content == content));
     });
 }
+
+#[test]
+fn the_latest_state_after_a_loss_is_asked_for_across_a_restore() {
+    let snapshot = |timeline: &str, day: u8, revision: i64| {
+        let name =
+            format!("etcd-2027010{day}T000000Z-rev{revision}-entry90-00000000000000ab-9b.db");
+        (format!("{timeline}/{name}"), 9)
+    };
+    // The first timeline has expired, and the member's flags still give its cluster ID.
+    let catalog = Catalog::new([
+        (
+            "b-7-t2.00000002/etcd-20270102T000000Z-parent-a-0-t1.00000001-entry5-rev5.txt"
+                .to_owned(),
+            1,
+        ),
+        snapshot("b-7-t2.00000002", 2, 2_000_000_000),
+        snapshot("a-0-t3.00000003", 3, 1),
+        snapshot("a-0-t4.00000004", 4, 1),
+    ]);
+    let newest = catalog.timelines.last();
+    let check = |selector: Option<&str>| {
+        let mut latest = wanted(Target::Latest, None);
+        latest.selector = selector.map(str::to_owned);
+        catalog
+            .require_no_loss(&latest, newest)
+            .map_err(|it| it.to_string())
+    };
+    for selector in [None, Some("a")] {
+        assert!(
+            check(selector)
+                .unwrap_err()
+                .contains("--timeline=b-7-t2.00000002")
+        );
+    }
+    check(Some("a-0-t4.00000004")).unwrap();
+}
