@@ -148,7 +148,7 @@ pub enum Ambiguity {
     Timelines { target: Target, choices: Choices },
     /// Each timeline with the time of its last file, and its highest revision.
     #[error(
-        "the newest timeline began at a lower revision than an earlier one has, so the cluster may have lost its data: choose \
+        "a timeline began at a lower revision than an earlier one has, so the cluster may have lost its data: choose \
          with {}. If it was started anew on purpose, move the earlier directories out of the archive",
         timeline_flags(.0)
     )]

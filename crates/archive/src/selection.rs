@@ -76,22 +76,36 @@ impl Catalog {
             .selected(wanted.selector.as_deref())
             .unwrap_or_default();
         let is_open = wanted.target == Target::Latest && selected.len() > 1;
-        let is_unexplained = |it: &&Timeline| !it.is_restored() && it.parent().is_none();
-        let Some(newest) = newest.filter(|_| is_open).filter(is_unexplained) else {
+        let Some(newest) = newest.filter(|_| is_open) else {
             return Ok(());
         };
         let mut family = self.family(newest.id);
         family.retain(|it| !it.snapshots.is_empty());
-        let began_at = newest.snapshots.first().map_or(i64::MAX, |it| it.revision);
-        let had_more = |it: &&Timeline| {
+        let reached = |timeline: &Timeline| {
             // The log of format 1 names no revision, and would be overestimated.
-            let of_log = it.tip().and_then(|tip| Some(tip.proof?.revision));
-            let mut revisions = it.snapshots.iter().map(|it| it.revision).chain(of_log);
-            it.id != newest.id
-                && it.followed_until() <= newest.begins()
-                && revisions.any(|it| it > began_at)
+            let of_log = timeline.tip().and_then(|tip| Some(tip.proof?.revision));
+            timeline
+                .snapshots
+                .iter()
+                .map(|it| it.revision)
+                .chain(of_log)
+                .max()
         };
-        if !family.iter().any(had_more) {
+        let has_lost = |later: &&Timeline| {
+            let began_at = later.snapshots.first().map(|it| it.revision);
+            let mut earlier = family.iter().filter(|it| it.id < later.id);
+            later.parent().is_none()
+                && earlier.any(|it| it.followed_until() <= later.begins() && reached(it) > began_at)
+        };
+        let up_to_newest = family
+            .iter()
+            .copied()
+            .rev()
+            .skip_while(|it| it.id != newest.id);
+        if !up_to_newest
+            .take_while(|it| !it.is_restored())
+            .any(|it| has_lost(&it))
+        {
             return Ok(());
         }
         let describe =

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
 /// Quotes bytes; everything but printable text is escaped.
 pub fn quote(text: impl AsRef<[u8]>) -> String {
     let bytes = text.as_ref();
@@ -78,11 +80,10 @@ fn push_char(out: &mut String, c: char) {
     }
 }
 
-/// Letters, marks, numbers, punctuation and symbols, and no space but the ASCII one. `escape_debug`
-/// escapes a mark at the start of a string, so another character is put before it.
+/// Letters, marks, numbers, punctuation and symbols, and no space but the ASCII one.
 fn is_printable(c: char) -> bool {
-    let text: String = ['a', c].into_iter().collect();
-    text.escape_debug().nth(1) == Some(c)
+    use GeneralCategoryGroup::{Other, Separator};
+    c == ' ' || !matches!(c.general_category_group(), Other | Separator)
 }
 
 /// Parses a double-quoted string at the start of `text`; returns its bytes and the remaining text.

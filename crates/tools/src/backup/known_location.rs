@@ -37,7 +37,10 @@ pub(super) fn migrate_records(state: &Path) -> io::Result<()> {
     };
     // Root may be doing this for the service.
     etcd_base::disk::create_dir_all(&etcd_base::disk::RealDisk, &records)?;
-    known.remember()
+    // Without the directory, the next start tries again.
+    known
+        .remember()
+        .inspect_err(|_| drop(std::fs::remove_dir(&records)))
 }
 
 /// Fails if a directory for snapshots is no longer on its mount. It needs no marker: it is never

@@ -202,9 +202,12 @@ fn left_to_the_file() -> Result<BTreeMap<String, String>, SettingsError> {
 
 /// Copies of keys that only root can read, and the connection to this host's member.
 fn handed_over(runtime: &Path) -> Result<BTreeMap<String, String>, SettingsError> {
+    // The original is preferred, because it is read again when it changes.
+    let is_ca_hidden =
+        variable(CA_VARIABLE, &[]).is_some_and(|it| std::fs::File::open(it).is_err());
     let copied = KEY_VARIABLES
         .into_iter()
-        .chain([CA_VARIABLE])
+        .chain(is_ca_hidden.then_some(CA_VARIABLE))
         .filter(|name| runtime.join(name).is_file());
     let copies = copied.map(|name| (name.to_owned(), runtime.join(name).display().to_string()));
     let path = runtime.join(CONNECTION_FILE);

@@ -344,6 +344,11 @@ fn the_latest_state_after_a_loss_is_asked_for_across_a_restore() {
         snapshot("b-7-t2.00000002", 2, 2_000_000_000),
         snapshot("a-0-t3.00000003", 3, 1),
         snapshot("a-0-t4.00000004", 4, 1),
+        (
+            "a-0-t4.00000004/etcd-20270104T000000Z-parent-a-0-t3.00000003-entry5-rev1.txt"
+                .to_owned(),
+            1,
+        ),
     ]);
     let newest = catalog.timelines.last();
     let check = |selector: Option<&str>| {

@@ -87,7 +87,7 @@ impl MemberPaths {
         );
         if self.member.is_none() {
             text += &format!(
-                "\nThen replace the directory member/snap in etcd's data directory with {}, and give it to etcd's user.",
+                "\nThen replace the directory member/snap in etcd's data directory with {}, and give all of member to etcd's user.",
                 word(&new.join("snap"))
             );
         }
