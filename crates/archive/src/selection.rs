@@ -94,8 +94,16 @@ impl Catalog {
         let has_lost = |later: &&Timeline| {
             let began_at = later.snapshots.first().map(|it| it.revision);
             let mut earlier = family.iter().filter(|it| it.id < later.id);
+            // Whoever starts anew on purpose also sets up the archiver anew, and leaves no link.
+            // There is none either if the member has returned to its ID from before a restore.
+            let is_unintended =
+                |it: &Timeline| !later.links.is_empty() || it.id.cluster_id != later.id.cluster_id;
             later.parent().is_none()
-                && earlier.any(|it| it.followed_until() <= later.begins() && reached(it) > began_at)
+                && earlier.any(|it| {
+                    it.followed_until() <= later.begins()
+                        && reached(it) > began_at
+                        && is_unintended(it)
+                })
         };
         let up_to_newest = family
             .iter()

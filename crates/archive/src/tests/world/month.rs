@@ -150,7 +150,10 @@ fn the_life_cycle_of_a_long_window_keeps_every_change_with_few_snapshots() {
         world.store.shared.lock().files.remove(&lost.to_string());
         let gaps = world.listed().overview(timeline.id).unwrap().gaps;
         let last = gaps.last().unwrap();
-        assert!(!last.has_revisions && (last.from..=last.to).contains(&lost.time));
+        assert!(
+            !last.has_revisions && (last.from..=last.to).contains(&lost.time),
+            "{lost}: {gaps:?}"
+        );
     });
 }
 
