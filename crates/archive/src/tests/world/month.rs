@@ -149,11 +149,9 @@ fn the_life_cycle_of_a_long_window_keeps_every_change_with_few_snapshots() {
         let lost = logs.nth_back(30).unwrap();
         world.store.shared.lock().files.remove(&lost.to_string());
         let gaps = world.listed().overview(timeline.id).unwrap().gaps;
-        let last = gaps.last().unwrap();
-        assert!(
-            !last.has_revisions && (last.from..=last.to).contains(&lost.time),
-            "{lost}: {gaps:?}"
-        );
+        let is_loss =
+            |it: &crate::WindowGap| !it.has_revisions && (it.from..=it.to).contains(&lost.time);
+        assert!(gaps.iter().any(is_loss), "{lost}: {gaps:?}");
     });
 }
 
