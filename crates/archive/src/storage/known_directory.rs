@@ -52,13 +52,15 @@ impl KnownDirectory {
         }
     }
 
-    /// Records the present mount. It must be the right one, if a record exists.
+    /// Records the present mount, unless the recorded one is missing.
     pub fn remember(&self) -> io::Result<()> {
         let Some(record) = &self.record else {
             return Ok(());
         };
-        let (_, mount) = self.resolve()?;
-        if self.recorded_mount().as_ref() == Some(&mount) {
+        let (real, mount) = self.resolve()?;
+        // The share may have been unmounted since the caller's check.
+        let stays = |it: PathBuf| it == mount || is_unmounted(&it, &real, &mount);
+        if self.recorded_mount().is_some_and(stays) {
             return Ok(());
         }
         fs::create_dir_all(parent_of(record))?;
@@ -68,8 +70,8 @@ impl KnownDirectory {
     /// Fails if the file system on which the directory was is not mounted.
     pub fn check_mount(&self) -> Presence {
         let (real, mount) = self.resolve()?;
-        let is_unmounted = |it: PathBuf| real.starts_with(&it) && !mount.starts_with(&it);
-        if self.recorded_mount().is_some_and(is_unmounted) {
+        let recorded = self.recorded_mount();
+        if recorded.is_some_and(|it| is_unmounted(&it, &real, &mount)) {
             return Ok(Err(self.vanished()));
         }
         Ok(Ok(()))
@@ -140,6 +142,11 @@ impl KnownDirectory {
     }
 }
 
+/// Whether a directory is still below a recorded mount point, but on a mount above it.
+fn is_unmounted(recorded: &Path, directory: &Path, mount: &Path) -> bool {
+    directory.starts_with(recorded) && !mount.starts_with(recorded)
+}
+
 /// An absolute path without links, as far as it exists.
 pub fn resolved(path: &Path) -> PathBuf {
     let mut resolved = PathBuf::new();
@@ -168,6 +175,8 @@ mod tests {
         known.check_archive().unwrap().unwrap();
         // As after a use with the share mounted.
         fs::write(known.record.as_ref().unwrap(), share.as_os_str().as_bytes()).unwrap();
+        known.check_archive().unwrap().unwrap_err();
+        known.remember().unwrap();
         known.check_archive().unwrap().unwrap_err();
         known.forget().unwrap();
         known.check_archive().unwrap().unwrap();

@@ -196,8 +196,8 @@ pub(super) fn offered(catalog: &Catalog) -> Vec<(TimelineId, Timestamp, Timestam
     offered
 }
 
-/// Retention keeps the latest snapshot of each timeline without a successor, those to be kept, and
-/// every point from `window` on.
+/// Retention keeps the latest snapshot of each timeline without a proved successor, those to be
+/// kept, and every point from `window` on.
 pub(super) fn check_retention(before: &Files, deleted: &[String], window: Option<i64>) {
     let mut after = before.clone();
     after.retain(|name, _| !deleted.contains(name));
@@ -215,9 +215,12 @@ pub(super) fn check_retention(before: &Files, deleted: &[String], window: Option
             .timeline(timeline.id)
             .and_then(|it| it.snapshots.last());
         let id = timeline.id;
-        let mut links = before.timelines.iter().flat_map(|it| &it.links);
+        let succeeds = |later: &crate::Timeline| {
+            let mut links = later.links.iter().filter(|it| it.to == id);
+            links.any(|it| it.fork.is_some() || later.is_restored())
+        };
         let has_expired = window.is_none_or(|it| timeline.ends() < Some(at_millisecond(it)));
-        if has_expired && links.any(|it| it.to == id) {
+        if has_expired && before.timelines.iter().any(succeeds) {
             continue;
         }
         assert_eq!(

@@ -40,7 +40,7 @@ pub(super) fn migrate_records(state: &Path) -> io::Result<()> {
     // Without the directory, the next start tries again.
     known
         .remember()
-        .inspect_err(|_| drop(std::fs::remove_dir(&records)))
+        .inspect_err(|_| drop(std::fs::remove_dir_all(&records)))
 }
 
 /// Fails if a directory for snapshots is no longer on its mount. It needs no marker: it is never
