@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   member ──► archiver ──► storage: a directory or a bucket, with a subdirectory for each timeline
-//!                              │
-//!   Replay ◄── recovery ◄── reader ◄── selection ◄── catalog, agreement
+//!                                                               │
+//!   Replay ◄── recovery, changes ◄── reader ◄── selection ◄── catalog, agreement
 //! ```
 //!
 //! Files are written once, as a whole, and never changed. Snapshots are in etcd's format, and log
@@ -24,6 +24,7 @@
 mod agreement;
 mod archiver;
 mod catalog;
+mod changes;
 mod clock;
 mod compression;
 mod confirmation;
@@ -41,6 +42,7 @@ mod local_file;
 mod log_file;
 mod name;
 mod overview;
+mod period;
 mod policy;
 mod position;
 mod reader;
@@ -64,6 +66,9 @@ pub use archiver::{
     UnusableWal, UpstreamMember, check_wal,
 };
 pub use catalog::{Catalog, MixedEncryption, NewPlaintext};
+pub use changes::{
+    ChangeCoverage, ChangeQuery, ChangeSink, ChangesError, CoveredPeriod, KeyChange,
+};
 pub use clock::{TimeBounds, at_millisecond, local};
 pub use compression::{DecompressionError, decompress_file, is_compressed};
 pub use coverage::Coverage;
@@ -83,8 +88,8 @@ pub use log_file::pack;
 pub use name::LogName;
 pub use name::{MARKER, Name, SnapshotName, TimelineId};
 pub use overview::{Overview, WindowGap};
+pub use period::{Moment, Period};
 pub use policy::{RetentionSettings, describe, loss, policy_of};
-pub use reader::{LogReadResult, read};
 pub use recovery::{Archive, Recovered, Replayed};
 pub use recovery_error::{RecoveryError, Shortfall};
 pub use recovery_target::{InvalidTime, parse as parse_time};

@@ -9,7 +9,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use prost::Message;
 
-use super::clock::{Observed, TimeBounds};
+use super::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds};
 use super::encryption::Encryption;
 use super::file_error::{Defect, FileError};
 use super::name::LogName;
@@ -46,6 +46,21 @@ impl ArchivedEntry {
     /// The proposer's time in milliseconds since 1970; 0: it has none.
     pub fn stamp(&self) -> i64 {
         stamp(self.request.as_ref())
+    }
+
+    /// When it was made, as it is shown: at its proposer's time where that is plausible.
+    pub fn shown_time(&self) -> TimeBounds {
+        let (stamp, TimeBounds { earliest, latest }) = (self.stamp(), self.time);
+        let is_near = stamp > earliest.saturating_sub(TOLERANCE_MILLISECONDS)
+            && stamp < latest.saturating_add(TOLERANCE_MILLISECONDS);
+        if latest == 0 || stamp > 0 && is_near {
+            TimeBounds {
+                earliest: stamp,
+                latest: stamp,
+            }
+        } else {
+            self.time
+        }
     }
 
     /// Whether this release cannot replay it.
@@ -106,7 +121,7 @@ pub(super) fn seal(
 
 /// A log file that is complete and is what its name says.
 #[derive(Debug)]
-pub struct DecodedLog {
+pub(super) struct DecodedLog {
     pub name: LogName,
     pub entries: Vec<ArchivedEntry>,
     /// What the cluster's members computed around that time.
@@ -122,7 +137,7 @@ pub struct DecodedLog {
 }
 
 impl DecodedLog {
-    pub async fn fetch(storage: &dyn Storage, name: LogName) -> Result<Self, FileError> {
+    pub(super) async fn fetch(storage: &dyn Storage, name: LogName) -> Result<Self, FileError> {
         let content = storage.get(&name.to_string()).await;
         let content = content.map_err(|error| FileError::of(&name, error))?;
         Self::decode(name, &content, 0)

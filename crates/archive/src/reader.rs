@@ -22,7 +22,7 @@ const DECODED_MAX: usize = 2;
 
 /// The next piece of a log.
 #[derive(Debug)]
-pub enum LogReadResult {
+pub(super) enum LogReadResult {
     /// A file, without the entries that came before.
     Log(DecodedLog),
     /// A file that is skipped. Another archiver's file may have the same entries.
@@ -34,7 +34,7 @@ pub enum LogReadResult {
 }
 
 /// Reads the log after a snapshot, to its end or to the first gap.
-pub fn read(
+pub(super) fn read(
     storage: Arc<dyn Storage>,
     timeline: Timeline,
     after: &SnapshotName,

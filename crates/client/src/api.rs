@@ -13,7 +13,9 @@ use etcd_base::pb::inspectpb::{
     QuotasRequest, QuotasResponse, SamplesRequest, SamplesResponse, ScrubRequest, ScrubResponse,
     SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
 };
-use etcd_base::pb::inspectpb::{RevisionAtRequest, RevisionAtResponse};
+use etcd_base::pb::inspectpb::{
+    ChangeTimesRequest, ChangeTimesResponse, RevisionAtRequest, RevisionAtResponse,
+};
 use tonic::{Status, Streaming};
 
 macro_rules! calls {
@@ -96,6 +98,7 @@ calls! {
     "inspectpb";
     usage Safe "Inspection/Usage" UsageRequest => UsageResponse;
     revision_at Safe "Inspection/RevisionAt" RevisionAtRequest => RevisionAtResponse;
+    change_times Safe "Inspection/ChangeTimes" ChangeTimesRequest => ChangeTimesResponse;
     space Safe "Inspection/Space" SpaceRequest => SpaceResponse;
     level Safe "Inspection/Level" LevelRequest => LevelResponse;
     samples Safe "Inspection/Samples" SamplesRequest => SamplesResponse;

@@ -5,6 +5,7 @@
 
 pub mod archive_keys;
 pub mod backup;
+mod backup_location;
 mod completion;
 mod ctl;
 mod global;
@@ -12,6 +13,7 @@ mod input;
 pub mod latest_state;
 mod local_member;
 mod man;
+mod past;
 mod print;
 mod progress;
 mod prompt;

@@ -44,12 +44,6 @@ pub(crate) const ACCEPT_EARLIER: Flag = Flag::bool(
 )
 .beyond();
 
-/// Opens the archive that `--from` names.
-pub async fn open(invocation: &Invocation, keys: &ReaderKeys) -> Result<Archive, Failure> {
-    invocation.require_flags(&["from"])?;
-    open_location(&invocation.flags.text("from"), &[], keys).await
-}
-
 /// `variables` apply unless the process has its own.
 pub async fn open_location(
     location: &str,
@@ -149,11 +143,4 @@ pub async fn find(
         .display("snapshot", found.snapshot)
         .display("age", age(found.time)));
     Ok(found)
-}
-
-/// The state that the flags name.
-pub async fn recover(invocation: &Invocation, scratch: &Path) -> Result<Replay, Failure> {
-    let wanted = wanted(invocation)?;
-    let archive = open(invocation, &ReaderKeys::of(invocation)?).await?;
-    Ok(find(&archive, &wanted, scratch).await?.state)
 }

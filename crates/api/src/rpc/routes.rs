@@ -227,6 +227,7 @@ rpcs! {
         Search Named admitting(search, slow::other);
         History Named admitting(history, slow::other);
         RevisionAt Named admitting(revision_at, slow::other);
+        ChangeTimes Named admitting(change_times, slow::other);
         Space Named admitting(space, slow::other);
         Session Named admitting(session, slow::other);
         Explain Named admitting(explain, slow::other);

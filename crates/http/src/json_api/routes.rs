@@ -62,6 +62,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/search", "Inspection/Search"),
     ("inspection/history", "Inspection/History"),
     ("inspection/revisionat", "Inspection/RevisionAt"),
+    ("inspection/changetimes", "Inspection/ChangeTimes"),
     ("inspection/space", "Inspection/Space"),
     ("inspection/leases", "Inspection/Leases"),
     ("inspection/session", "Inspection/Session"),

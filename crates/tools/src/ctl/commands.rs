@@ -1,9 +1,9 @@
 //! The command tree of `etcdctl`: commands in the order suggestions use.
 
 use super::{
-    alarm, auth, check, compaction, defrag, del, doctor, downgrade, elect, endpoint, get, lease,
-    lock, member, mirror, move_leader, put, quota, restore, role, scrub, snapshot, top, txn, usage,
-    user, watch,
+    alarm, auth, check, compaction, defrag, del, doctor, downgrade, elect, endpoint, export, get,
+    history, lease, lock, member, mirror, move_leader, put, quota, restore, role, scrub, snapshot,
+    top, txn, usage, user, watch,
 };
 use crate::{completion, global, man, version};
 use etcd_cli::Command;
@@ -44,7 +44,10 @@ pub(super) static ROOT: Command = Command {
         &top::COMMAND,
         &usage::COMMAND,
         &quota::COMMAND,
+        &history::COMMAND,
         &restore::COMMAND,
+        &export::COMMAND,
+        &restore::IMPORT,
         &scrub::COMMAND,
         &man::COMMAND,
     ],

@@ -5,8 +5,10 @@
 use super::{del, get, put, words};
 use crate::global::GlobalFlags;
 use crate::input::Lines;
+use crate::past::Location;
 use crate::print;
 use crate::print::eprint;
+use crate::recovery_flags::AT;
 use etcd_base::go::{parse_int, quote, unquote_prefix};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::{Failure, code};
@@ -131,6 +133,11 @@ fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let request = match path.command().name {
         "put" => Request::RequestPut(put::request(&args, &flags)?),
         "get" => {
+            if flags.is_given(AT.name) || Location::of(&flags)? != Location::Cluster {
+                return Err(Failure::args(
+                    "--at and --from do not work in a transaction",
+                ));
+            }
             if flags.bool("tree") || flags.bool("decode") {
                 etcd_cli::eprint("Warning: --tree and --decode are ignored in a transaction");
             }

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use super::backup_location::{BackupLocation, FROM};
 use crate::archive_keys::ReaderKeys;
+use crate::backup_location::{BackupLocation, FROM};
 use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Printable, Printed};

@@ -13,7 +13,6 @@
 //! store, and to ask members whether they have a later state than its latest.
 
 mod backup;
-mod backup_location;
 mod backup_service;
 mod bootstrap;
 mod bump;
@@ -29,6 +28,7 @@ mod member;
 mod migrate;
 mod migration_dry_run;
 mod recovery;
+mod requested_changes;
 pub mod restore;
 mod restore_id;
 mod retention;

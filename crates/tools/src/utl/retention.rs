@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::backup_location::{BackupLocation, FROM};
 use crate::archive_keys::ReaderKeys;
+use crate::backup_location::{BackupLocation, FROM};
 use crate::print::say;
 use etcd_archive::{Retention, RetentionRecord, describe, loss, policy_of};
 use etcd_cli::exit::Failure;

@@ -4,13 +4,13 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::backup_location::BackupLocation;
 use super::bump::{self, Bump};
 use super::edited::Edited;
 use super::migration_dry_run::directories;
 use super::restore::{FROM, RestorePoint, RestoreSource, as_snapshot};
 use super::stopped_member::{self, OMIT_DAMAGED};
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
+use crate::backup_location::BackupLocation;
 use crate::print::say;
 use crate::progress;
 use crate::recovery_flags::{self, ACCEPT_EARLIER, AT, REVISION, TIMELINE};

@@ -9,10 +9,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::backup_location::{BackupLocation, FROM};
 use super::status::check_snapshot;
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys, keys_in_name};
 use crate::backup::record_manual_verification;
+use crate::backup_location::{BackupLocation, FROM};
 use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Display, Out, Printable, Printed};

@@ -287,6 +287,7 @@ subjects! {
         LeaderRequest => |subject, it| subject.queue(&it.name);
         LeaseTimeToLiveRequest => |subject, it| Subject { may_touch_any_key: it.keys, ..subject.lease(it.id) };
         UsageRequest => |subject, it| subject.range(&it.key, &it.range_end);
+        ChangeTimesRequest => |subject, it| subject.range(&it.key, &it.range_end).at(it.start_revision);
         LevelRequest => |subject, it| subject.prefix(&it.prefix);
         HistoryRequest => |subject, it| subject.key(&it.key);
         SearchRequest | LeasesRequest | RevisionAtRequest | SpaceRequest => |subject, _it| subject.any_key();
@@ -378,7 +379,7 @@ outcomes! {
     without (), MemberListResponse, StatusResponse, DefragmentResponse, HashResponse, HashKvResponse, MoveLeaderResponse, DowngradeResponse,
         AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse, AuthRoleGetResponse, AuthRoleListResponse, RevisionAtResponse,
         SpaceResponse, SessionResponse, ExplainResponse, LeasesResponse, OverviewResponse, SamplesResponse, BackupsResponse, ClientsResponse,
-        HostsResponse,
+        HostsResponse, ChangeTimesResponse,
         QuotasResponse, ScrubResponse, BarrierResponse, ReportResponse, HealthCheckResponse, HealthListResponse
 }
 

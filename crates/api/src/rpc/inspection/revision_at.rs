@@ -1,17 +1,21 @@
-//! `Inspection/RevisionAt`: feeds a [`RevisionSearch`] from history and log, in steps on the
-//! threads for long reads.
+//! `Inspection/RevisionAt` and `ChangeTimes`: feed a [`RevisionSearch`] from history and log, in
+//! steps on the threads for long reads.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Status;
 
 use super::revision_search::RevisionSearch;
+use crate::rpc::revision_times::RevisionTime;
 use crate::rpc::sampler;
 use crate::rpc::services::Services;
 use crate::rpc::status;
-use etcd_base::pb::inspectpb::{RevisionAtRequest, RevisionAtResponse};
-use etcd_core::auth::Access;
-use etcd_core::machine::Request;
+use etcd_base::pb::inspectpb::{
+    ChangeTimesRequest, ChangeTimesResponse, KeySpan, RevisionAtRequest, RevisionAtResponse,
+};
+use etcd_core::auth::{Access, Caller, Right};
+use etcd_core::machine::{Published, Request};
 use etcd_http::grpc::Context;
 use etcd_member::node::LongRead;
 
@@ -37,31 +41,71 @@ impl Services {
                 "etcdserver: specify between 1 and {SPANS_MAX} keys or ranges"
             )));
         }
-        // A member that lags would take its own past for the present.
-        self.node.read_index().await?;
-        let mut marks = self.sampler.marks();
-        let view = self.node.view();
-        marks.push(sampler::present(&view));
-        for span in &request.spans {
-            view.auth
-                .check(&caller, Access::Read, &span.key, &span.range_end)
-                .map_err(status::of)?;
-        }
-        let read = self.node.begin_read(&context.meter).await?;
-        let mut search =
-            RevisionSearch::new(view.mvcc.clone(), request, &marks).map_err(status::of)?;
-        let mut has_more = Ok(true);
-        while has_more.map_err(status::of)? {
-            (has_more, search) = read.step(move |_| (search.read_history(), search)).await?;
-        }
-        let applied = (view.applied_index, view.applied_term);
-        let search = self.search_log(&read, search, applied).await?;
+        let (read, view, marks) = self.begin_search(context, &caller, &request.spans).await?;
+        let search = RevisionSearch::new(view.mvcc.clone(), request, &marks).map_err(status::of)?;
+        let search = self.feed(&read, search, &view).await?;
         let response = read
             .step(move |_| search.finish())
             .await?
             .map_err(status::of)?;
         let header = self.header_at(view.mvcc.revision());
         Ok(RevisionAtResponse { header, ..response })
+    }
+
+    pub(in crate::rpc) async fn change_times(
+        &self,
+        context: &Context,
+        request: ChangeTimesRequest,
+    ) -> Result<ChangeTimesResponse, Status> {
+        self.admit_learner(context)?;
+        let caller = self.caller(context).await?;
+        let spans = vec![KeySpan {
+            key: request.key,
+            range_end: request.range_end,
+        }];
+        let (read, view, marks) = self.begin_search(context, &caller, &spans).await?;
+        let search =
+            RevisionSearch::from_revision(view.mvcc.clone(), spans, request.start_revision, &marks);
+        let search = self.feed(&read, search, &view).await?;
+        // Other users cannot list the names of users either.
+        let names_users = view.auth.check_right(&caller, Right::Root).is_ok();
+        let response = read.step(move |_| search.times(names_users)).await?;
+        let header = self.header_at(view.mvcc.revision());
+        Ok(ChangeTimesResponse { header, ..response })
+    }
+
+    /// Returns the current state, and the revision timestamps up to it.
+    async fn begin_search(
+        &self,
+        context: &Context,
+        caller: &Caller,
+        spans: &[KeySpan],
+    ) -> Result<(LongRead, Arc<Published>, Vec<RevisionTime>), Status> {
+        // A member that lags would take its own past for the present.
+        self.node.read_index().await?;
+        let mut marks = self.sampler.marks();
+        let view = self.node.view();
+        marks.push(sampler::present(&view));
+        for span in spans {
+            view.auth
+                .check(caller, Access::Read, &span.key, &span.range_end)
+                .map_err(status::of)?;
+        }
+        Ok((self.node.begin_read(&context.meter).await?, view, marks))
+    }
+
+    async fn feed(
+        &self,
+        read: &LongRead,
+        mut search: RevisionSearch,
+        view: &Published,
+    ) -> Result<RevisionSearch, Status> {
+        let mut has_more = Ok(true);
+        while has_more.map_err(status::of)? {
+            (has_more, search) = read.step(move |_| (search.read_history(), search)).await?;
+        }
+        let applied = (view.applied_index, view.applied_term);
+        self.search_log(read, search, applied).await
     }
 
     /// Feeds the entries that the search asks for, as far as the log still has them.

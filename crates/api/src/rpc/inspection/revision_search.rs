@@ -1,4 +1,5 @@
-//! Finds the revision that corresponds to a given time for a set of keys.
+//! Finds the revision that corresponds to a given time for a set of keys, and the times and users
+//! of their changes.
 //!
 //! History has revisions but no times; log entries have times but no revisions, and not every entry
 //! results in one. The member's recorded revision timestamps give a window around the time, a few
@@ -13,6 +14,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -21,7 +23,10 @@ use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op,
 };
-use etcd_base::pb::inspectpb::{KeySpan, RevisionAtRequest, RevisionAtResponse, UndecidedChange};
+use etcd_base::pb::inspectpb::{
+    ChangeTime, ChangeTimesResponse, KeySpan, RevisionAtRequest, RevisionAtResponse,
+    UndecidedChange,
+};
 use etcd_core::machine::{Command, Request};
 use etcd_core::mvcc::{KeyRange, MvccError, PastChange, RangeEnd, View};
 
@@ -36,6 +41,13 @@ const STEP_CHANGES: usize = 1000;
 const UNDECIDED_MAX: usize = 20;
 /// The upper bound of an unknown time.
 const UNBOUNDED: i64 = i64::MAX;
+/// The revision timestamp before all others.
+const EMPTY_STORE: RevisionTime = RevisionTime {
+    revision: 1,
+    time: 0,
+    index: 0,
+    observed: 0,
+};
 
 /// One change that stands for its revision. Keys and values of puts are hashed: a collision only
 /// widens bounds.
@@ -62,6 +74,7 @@ enum Intent {
 struct Proposed {
     /// The proposal time; 0 if a member of upstream etcd proposed the entry.
     time: i64,
+    user: Arc<str>,
     intents: Vec<Intent>,
 }
 
@@ -81,11 +94,13 @@ impl Proposed {
 }
 
 /// See the module documentation. Call `read_history` until it is done, `read_entry` while it asks,
-/// then `finish`.
+/// then `finish` or `times`.
 pub(super) struct RevisionSearch {
     view: View,
     spans: Vec<KeySpan>,
     time: i64,
+    /// The first revision of the window that is wanted, and that history has.
+    first_revision: i64,
     /// Changes up to the first are earlier than the time, those after the last are later.
     window: Vec<RevisionTime>,
     /// The revision timestamp after which the log is read.
@@ -98,6 +113,7 @@ pub(super) struct RevisionSearch {
     /// The keys of sampled puts and the leases of sampled deletions.
     put_keys: HashSet<u64>,
     leases: HashSet<i64>,
+    users: HashSet<Arc<str>>,
     hasher: RandomState,
     next_index: u64,
     last_index: u64,
@@ -116,23 +132,48 @@ impl RevisionSearch {
         marks: &[RevisionTime],
     ) -> Result<Self, MvccError> {
         let window = window(marks, request.time);
-        let end = window[window.len() - 1];
-        if view.compact_revision() > end.revision {
+        if view.compact_revision() > window[window.len() - 1].revision {
             return Err(MvccError::Compacted);
         }
+        Ok(Self {
+            time: request.time,
+            ..Self::within(view, request.spans, window, 0)
+        })
+    }
+
+    /// A search from a revision to the next revision timestamp. `marks`: as for [`Self::new`].
+    pub(super) fn from_revision(
+        view: View,
+        spans: Vec<KeySpan>,
+        revision: i64,
+        marks: &[RevisionTime],
+    ) -> Self {
+        let revision = revision.max(view.compact_revision() + 1).max(2);
+        let all = [&[EMPTY_STORE], marks].concat();
+        let start = all.partition_point(|mark| mark.revision < revision) - 1;
+        let end = (start + 1..all.len()).find(|at| all[*at].index != 0);
+        let window = all[start..=end.unwrap_or(all.len() - 1)].to_vec();
+        Self::within(view, spans, window, revision)
+    }
+
+    fn within(view: View, spans: Vec<KeySpan>, window: Vec<RevisionTime>, revision: i64) -> Self {
+        let end = window[window.len() - 1];
         let logged_from = window.iter().find(|mark| mark.index != 0);
         let logged_from = logged_from.copied().unwrap_or(end);
-        let mut search = Self {
+        let first_revision = revision.max(window[0].revision.max(view.compact_revision()) + 1);
+        Self {
             view,
-            spans: request.spans,
-            time: request.time,
+            spans,
+            time: 0,
+            first_revision,
             window,
             logged_from,
-            cursor: (0, 0),
+            cursor: (0, first_revision),
             last_revision: end.revision,
             samples: BTreeMap::new(),
             put_keys: HashSet::new(),
             leases: HashSet::new(),
+            users: HashSet::new(),
             hasher: RandomState::new(),
             next_index: logged_from.index.saturating_add(1),
             last_index: end.index,
@@ -140,14 +181,7 @@ impl RevisionSearch {
             items: 0,
             items_max: ITEMS_MAX,
             step_changes: STEP_CHANGES,
-        };
-        search.cursor.1 = search.first_revision();
-        Ok(search)
-    }
-
-    /// The first revision of the window that history has.
-    fn first_revision(&self) -> i64 {
-        self.window[0].revision.max(self.view.compact_revision()) + 1
+        }
     }
 
     fn is_partly_compacted(&self) -> bool {
@@ -161,7 +195,7 @@ impl RevisionSearch {
             return Ok(false);
         };
         if from > self.last_revision {
-            self.cursor = (at + 1, self.first_revision());
+            self.cursor = (at + 1, self.first_revision);
             return Ok(true);
         }
         let range = KeyRange::new(&span.key, &span.range_end);
@@ -239,7 +273,14 @@ impl RevisionSearch {
             intents.shrink_to_fit();
             self.items += intents.len().max(1);
             let time = header.time_milliseconds as i64;
-            self.proposed.push(Proposed { time, intents });
+            let known = self.users.get(header.username.as_str()).cloned();
+            let user = known.unwrap_or_else(|| header.username.into());
+            self.users.insert(user.clone());
+            self.proposed.push(Proposed {
+                time,
+                user,
+                intents,
+            });
         }
     }
 
@@ -282,7 +323,7 @@ impl RevisionSearch {
 
     /// The response, without a header.
     pub(super) fn finish(self) -> Result<RevisionAtResponse, MvccError> {
-        let (compacted_latest, mut changes) = self.bounds();
+        let (compacted_latest, mut changes) = self.bounds(self.matches().as_deref());
         if self.is_partly_compacted() && compacted_latest >= self.time {
             return Err(MvccError::Compacted);
         }
@@ -328,13 +369,41 @@ impl RevisionSearch {
         })
     }
 
+    /// The times of all sampled changes, without a header.
+    pub(super) fn times(self, names_users: bool) -> ChangeTimesResponse {
+        let matches = self.matches();
+        let (_, bounds) = self.bounds(matches.as_deref());
+        let known = |time| if time == UNBOUNDED { 0 } else { time };
+        let mut changes = Vec::from_iter(bounds.iter().map(|it| ChangeTime {
+            revision: it.revision,
+            earliest: it.earliest,
+            latest: known(it.latest),
+            user: String::new(),
+        }));
+        // A user is certain if all entries that can be the cause are in one run of that user.
+        let runs = self.proposed.chunk_by(|a, b| a.user == b.user).enumerate();
+        let runs = Vec::from_iter(runs.flat_map(|(run, entries)| entries.iter().map(move |_| run)));
+        let matches = matches.iter().flatten().filter(|_| names_users);
+        for (change, (first, last)) in changes.iter_mut().rev().zip(matches.rev()) {
+            if runs[*first] == runs[*last] {
+                change.user = self.proposed[*first].user.to_string();
+            }
+        }
+        ChangeTimesResponse {
+            header: None,
+            changes,
+            last_revision: self.last_revision,
+            start_time: known(self.timestamp_bounds(self.first_revision - 1).latest),
+        }
+    }
+
     /// The latest time of compacted changes, and the bounds of all sampled ones.
-    fn bounds(&self) -> (i64, Vec<UndecidedChange>) {
+    fn bounds(&self, matches: Option<&[(usize, usize)]>) -> (i64, Vec<UndecidedChange>) {
         let revisions = self.samples.keys();
         let mut changes: Vec<_> = revisions.map(|it| self.timestamp_bounds(*it)).collect();
         let compacted = self.view.compact_revision();
         let mut compacted_latest = self.timestamp_bounds(compacted).latest;
-        let Some(matches) = self.matches() else {
+        let Some(matches) = matches else {
             return (compacted_latest, changes);
         };
         // Entries before a change cannot be later than it, nor those after it earlier, whatever
@@ -345,7 +414,7 @@ impl RevisionSearch {
         let mut earliest = running(times.rev(), i64::min);
         earliest.reverse();
         let unlogged = changes.len() - matches.len();
-        for (change, (first, last)) in changes[unlogged..].iter_mut().zip(&matches) {
+        for (change, (first, last)) in changes[unlogged..].iter_mut().zip(matches) {
             if earliest[*first] != 0 {
                 change.earliest = earliest[*first];
             }
@@ -406,11 +475,7 @@ fn upper_bound(mark: &RevisionTime) -> Option<i64> {
 /// The revision timestamps around a time; never empty. If the clock was set back, it spans every
 /// pass over that time.
 fn window(marks: &[RevisionTime], time: i64) -> Vec<RevisionTime> {
-    let empty_store = RevisionTime {
-        revision: 1,
-        ..RevisionTime::default()
-    };
-    let all = [&[empty_store], marks].concat();
+    let all = [&[EMPTY_STORE], marks].concat();
     let from = time.saturating_sub(MARGIN_MILLISECONDS);
     let until = time.saturating_add(MARGIN_MILLISECONDS);
     let is_before = |mark: &RevisionTime| upper_bound(mark).is_none_or(|it| it < from);
@@ -452,6 +517,10 @@ mod tests {
         marks: Vec<RevisionTime>,
         changes: Vec<(i64, i64)>,
         now: i64,
+    }
+
+    fn user_at(time: i64) -> String {
+        format!("user{}", time / 2 % 3)
     }
 
     impl Past {
@@ -544,6 +613,7 @@ mod tests {
             }
             let header = RequestHeader {
                 time_milliseconds: if is_untimed { 0 } else { self.now as u64 },
+                username: user_at(self.now),
                 ..RequestHeader::default()
             };
             self.log.push(Request { header, command });
@@ -567,14 +637,66 @@ mod tests {
             };
             let spans = vec![span("/a/0", ""), span("/a/1", "/a0")];
             let request = RevisionAtRequest { spans, time };
-            let mut search = RevisionSearch::new(self.mvcc.view(), request, &self.marks)?;
+            let search = RevisionSearch::new(self.mvcc.view(), request, &self.marks)?;
+            self.feed(search, has_log)?.finish()
+        }
+
+        fn feed(
+            &self,
+            mut search: RevisionSearch,
+            has_log: bool,
+        ) -> Result<RevisionSearch, MvccError> {
             (search.items_max, search.step_changes) = (48, 4);
             while search.read_history()? {}
             while has_log && let Some(index) = search.next_index() {
                 search.read_entry(Some(self.log[index as usize - 2].clone()));
             }
-            search.finish()
+            Ok(search)
         }
+    }
+
+    #[test]
+    fn the_times_and_users_of_changes_are_true_or_unknown() {
+        let (mut exact, mut named, mut unnamed) = (0, 0, 0);
+        for seed in 0..300 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut past = Past::random(&mut random, seed % 3 == 0);
+            let compacted = random.random_range(1..=past.mvcc.revision()) / 2 + 1;
+            past.mvcc.compact(compacted).unwrap();
+            past.marks.drain(..(seed as usize % 2));
+            let (mut start, mut found) = (random.random_range(-1..30), Vec::new());
+            past.changes.retain(|it| it.0 >= start && it.0 > compacted);
+            while start <= past.mvcc.revision() {
+                let span = KeySpan {
+                    key: "/a/".into(),
+                    range_end: "/a0".into(),
+                };
+                let search =
+                    RevisionSearch::from_revision(past.mvcc.view(), vec![span], start, &past.marks);
+                let names_users = random.random_bool(0.9);
+                let page = past.feed(search, random.random_bool(0.8)).unwrap();
+                let page = page.times(names_users);
+                assert!(names_users || page.changes.iter().all(|it| it.user.is_empty()));
+                assert!(page.last_revision >= start, "seed {seed}");
+                start = page.last_revision + 1;
+                found.extend(page.changes);
+            }
+            assert_eq!(found.len(), past.changes.len(), "seed {seed}");
+            for (change, (revision, time)) in found.iter().zip(&past.changes) {
+                assert_eq!(change.revision, *revision, "seed {seed}");
+                let is_within =
+                    change.earliest <= *time && (change.latest == 0 || *time <= change.latest);
+                assert!(is_within, "seed {seed}: {change:?} was at {time}");
+                exact += usize::from(change.earliest == change.latest);
+                if change.user.is_empty() {
+                    unnamed += 1;
+                } else {
+                    assert_eq!(change.user, user_at(*time), "seed {seed}");
+                    named += 1;
+                }
+            }
+        }
+        assert!(exact > 1000 && named > 1000 && unnamed > 100);
     }
 
     #[test]

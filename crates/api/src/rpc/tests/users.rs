@@ -318,7 +318,7 @@ fn every_method_checks_its_caller() {
                     id: 1,
                     peer_ur_ls: vec!["http://h:1".to_owned()],
                 }),
-                "Range" | "RangeStream" | "Put" | "DeleteRange" | "Unlock" => {
+                "Range" | "RangeStream" | "Put" | "DeleteRange" | "Unlock" | "ChangeTimes" => {
                     framed(&RangeRequest {
                         key: "k".into(),
                         ..RangeRequest::default()

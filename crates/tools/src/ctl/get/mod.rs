@@ -1,10 +1,13 @@
 //! `get`.
 
-mod decode;
 mod tree;
 
+use super::decode;
+use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY};
 use crate::global::GlobalFlags;
-use crate::print::{Format, emit};
+use crate::past::{self, Connected, Interruption, Location, PastSource, Readable};
+use crate::print::{Display, Format, emit};
+use crate::recovery_flags::{AT, FROM, TIMELINE};
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -73,6 +76,17 @@ pub(super) static COMMAND: Command = Command {
                 "write-out",
                 "hex",
             ]),
+        Flag {
+            help: "read the state at this time, such as \"2026-12-23 10:15:30\" or \"10 minutes ago\"",
+            ..AT.excluding(&["stream"])
+        },
+        Flag {
+            help: "read from this archive or snapshot file instead of the cluster",
+            ..FROM.excluding(&["stream", "consistency"])
+        },
+        TIMELINE,
+        IDENTITY,
+        ALLOW_UNENCRYPTED,
     ],
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW
@@ -88,8 +102,12 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             "Warning: --tree sorts by key: --order and --sort-by only select the keys for --limit",
         );
     }
+    let location = Location::of(&invocation.flags)?;
+    if location != Location::Cluster || invocation.flags.is_given(AT.name) {
+        return Box::pin(read_past(invocation, &location, request)).await;
+    }
     let deadline = invocation.deadline();
-    let (client, mut display) = invocation.connect().await?;
+    let (client, display) = invocation.connect().await?;
     let flags = &invocation.flags;
     if flags.bool("tree")
         && let Some(tree) = tree::without_values(&client, &request, || invocation.deadline()).await
@@ -101,11 +119,44 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     } else {
         client.range_encoded(request, deadline).await?
     };
+    show(&response, flags, display)
+}
+
+async fn read_past(
+    mut invocation: Invocation,
+    location: &Location,
+    request: RangeRequest,
+) -> Result<(), Failure> {
+    if request.key.is_empty() {
+        return Err(Failure::args(
+            "the key is empty: add --prefix to read all keys",
+        ));
+    }
+    let target = past::point(&invocation.flags, ("rev", request.revision))?;
+    let (spec, display) = invocation.spec().await?;
+    let connect = async || Connected::to(spec, &invocation).await;
+    let source =
+        PastSource::open(&invocation, location, Interruption::EndsProcess, connect).await?;
+    let state = source
+        .state(target, std::slice::from_ref(&request), "rev")
+        .await?;
+    show(
+        &state.range(request).await?.into(),
+        &invocation.flags,
+        display,
+    )
+}
+
+fn show(
+    response: &EncodedRangeResponse,
+    flags: &Flags,
+    mut display: Display,
+) -> Result<(), Failure> {
     if flags.bool("tree") {
-        return emit(&tree::draw(&pairs(&response)?));
+        return emit(&tree::draw(&pairs(response)?));
     }
     if flags.bool("decode") {
-        return emit(&decode::show(&pairs(&response)?));
+        return emit(&decode::show(&pairs(response)?));
     }
     if flags.bool("count-only") && display.format != Format::Fields {
         return Err(Failure::args(
@@ -120,7 +171,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
         display.value_only = true;
     }
-    display.show(&response)
+    display.show(response)
 }
 
 fn pairs(response: &EncodedRangeResponse) -> Result<Vec<KeyValue>, Failure> {

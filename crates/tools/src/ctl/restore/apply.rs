@@ -5,15 +5,18 @@
 //! already has the target value is done, which also covers lost responses; a key with another
 //! revision is a conflict; the rest are written again.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use super::cluster::{Writable, exceeds_prefix_quota, is_too_large, is_transient};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
 use super::plan::{Difference, RestoreAction, RestorePlan, WriteStatus};
+use crate::past::{Writable, exceeds_prefix_quota, is_too_large, is_transient};
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use etcd_base::pb::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use etcd_client::{Error, text};
 
 /// Maximum keys per transaction: the server's default limit. Lowered if the server rejects it.
@@ -24,6 +27,10 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const OVERHEAD_BYTES: usize = 48;
 /// Number of attempts in a row that settle no key.
 const ATTEMPTS_MAX: u32 = 15;
+/// Delay before a request is repeated.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Number of transactions of a wave that are under way at once.
+const WRITES_MAX: usize = 32;
 
 /// What to do after any other failure, or an interruption.
 pub(super) const REPEAT: &str = "repeat the command to finish it";
@@ -55,33 +62,43 @@ impl WriteError {
     }
 }
 
-/// Writes in key order, and records the status of each write in the plan as it goes. `progress`
-/// gets the number of settled keys.
+/// Records the status of each write in the plan as it goes. `waves`: the positions of the writes
+/// that get a revision each, in groups that are written one after the other. All others go first,
+/// in key order. `progress` gets the number of settled keys.
 pub(super) async fn apply(
     cluster: &impl Writable,
     plan: &mut RestorePlan,
+    waves: &[Vec<usize>],
     progress: impl Fn(usize),
 ) -> Result<(), WriteError> {
-    let mut order = Vec::from_iter(0..plan.differences.len());
-    order.retain(|at| plan.differences[*at].is_write());
-    apply_in_order(cluster, plan, &order, progress).await
+    plan.was_started |= plan.writes() > 0;
+    let settled = Cell::new(0);
+    let count = |keys| {
+        settled.set(settled.get() + keys);
+        progress(settled.get());
+    };
+    let mut differences = Vec::from_iter(plan.differences.iter_mut().map(Some));
+    let mut take = |at: &usize| differences[*at].take();
+    let waves = waves
+        .iter()
+        .map(|wave| Vec::from_iter(wave.iter().filter_map(&mut take)));
+    let waves = Vec::from_iter(waves);
+    let others = differences.into_iter().flatten().filter(|it| it.is_write());
+    write_all(cluster, others.rev().collect(), &count).await?;
+    for wave in waves {
+        let writes = stream::iter(wave).map(Ok);
+        let write = |difference| write_all(cluster, vec![difference], &count);
+        writes.try_for_each_concurrent(WRITES_MAX, write).await?;
+    }
+    Ok(())
 }
 
-/// Applies the writes at these positions of the plan.
-pub(super) async fn apply_in_order(
+/// Writes the last of `pending` first. `count` gets the number of keys that a step has settled.
+async fn write_all(
     cluster: &impl Writable,
-    plan: &mut RestorePlan,
-    order: &[usize],
-    progress: impl Fn(usize),
+    mut pending: Vec<&mut Difference>,
+    count: &impl Fn(usize),
 ) -> Result<(), WriteError> {
-    let settled = plan
-        .differences
-        .iter()
-        .filter(|it| it.status != WriteStatus::Pending);
-    let total = settled.count() + order.len();
-    let mut differences: Vec<_> = plan.differences.iter_mut().map(Some).collect();
-    // The next one is last.
-    let mut pending = Vec::from_iter(order.iter().rev().filter_map(|at| differences[*at].take()));
     let mut keys_max = BATCH_KEYS_MAX;
     let mut bytes_max = BATCH_BYTES_MAX;
     let mut attempts = 0;
@@ -100,7 +117,6 @@ pub(super) async fn apply_in_order(
             bytes += size(next);
             batch.push(next);
         }
-        plan.was_started = true;
         let written = write(cluster, &mut batch).await;
         let keys = batch.len();
         attempts += 1;
@@ -123,7 +139,7 @@ pub(super) async fn apply_in_order(
             Err(error) if !is_transient(&error) || attempts >= ATTEMPTS_MAX => {
                 return Err(error.into());
             }
-            Err(_) => cluster.pause().await,
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             Ok(()) => {}
         }
         batch.retain(|difference| difference.status == WriteStatus::Pending);
@@ -132,20 +148,23 @@ pub(super) async fn apply_in_order(
         } else if attempts >= ATTEMPTS_MAX {
             return Err(WriteError::Contended);
         }
+        count(keys - batch.len());
         pending.extend(batch.into_iter().rev());
-        progress(total - pending.len());
     }
     Ok(())
 }
 
 fn size(difference: &Difference) -> usize {
-    2 * difference.key.len() + difference.value.len() + OVERHEAD_BYTES
+    2 * difference.key().len() + difference.value().len() + OVERHEAD_BYTES
 }
 
 /// One attempt, which leaves pending what is to be retried.
 async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result<(), Error> {
     let request = TxnRequest {
-        compare: batch.iter().map(|it| guard(it)).collect(),
+        compare: batch
+            .iter()
+            .map(|it| guard(it.key(), it.seen_revision()))
+            .collect(),
         success: batch.iter().map(|it| operation(it)).collect(),
         failure: Vec::new(),
     };
@@ -153,7 +172,7 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
         Ok(response) if response.succeeded => {
             for difference in batch {
                 difference.status = WriteStatus::Done;
-                difference.intact_revision = response.header.as_ref().map_or(0, |it| it.revision);
+                difference.written_revision = response.header.as_ref().map_or(0, |it| it.revision);
             }
         }
         // Not in the failure branch, which would make every request larger.
@@ -180,41 +199,37 @@ async fn examine(
     cluster: &impl Writable,
     difference: &mut Difference,
 ) -> Result<WriteStatus, Error> {
-    let request = RangeRequest {
-        key: difference.key.clone(),
-        ..RangeRequest::default()
-    };
-    let mut found = cluster.range(request).await?;
-    let pair = found.kvs.pop().map(|pair| pair.into_fields());
+    let pair = cluster.get(difference.key()).await?;
     let is_as_wanted = match (&pair, difference.action) {
         (pair, RestoreAction::Delete) => pair.is_none(),
         (None, _) => false,
         (Some(pair), _) => {
-            pair.value == difference.value && pair.lease == difference.lease_to_write()
+            pair.value == difference.value() && pair.lease == difference.lease_to_write()
         }
     };
     Ok(match pair.map_or(0, |pair| pair.mod_revision) {
         revision if is_as_wanted => {
-            difference.intact_revision = revision;
+            difference.written_revision = revision;
             WriteStatus::Done
         }
-        revision if revision == difference.seen_revision => WriteStatus::Pending,
+        revision if revision == difference.seen_revision() => WriteStatus::Pending,
         _ => WriteStatus::Conflict,
     })
 }
 
-fn guard(difference: &Difference) -> Compare {
+/// Holds while a key has this `mod_revision`; 0: while it is absent.
+pub(super) fn guard(key: &Bytes, revision: i64) -> Compare {
     Compare {
-        key: difference.key.clone(),
+        key: key.clone(),
         target: CompareTarget::Mod as i32,
         result: CompareResult::Equal as i32,
-        target_union: Some(TargetUnion::ModRevision(difference.seen_revision)),
+        target_union: Some(TargetUnion::ModRevision(revision)),
         ..Compare::default()
     }
 }
 
 fn operation(difference: &Difference) -> RequestOp {
-    let key = difference.key.clone();
+    let key = difference.key().clone();
     let request = match difference.action {
         RestoreAction::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
             key,
@@ -222,7 +237,7 @@ fn operation(difference: &Difference) -> RequestOp {
         }),
         _ => Request::RequestPut(PutRequest {
             key,
-            value: difference.value.clone(),
+            value: difference.value(),
             lease: difference.lease_to_write(),
             ..PutRequest::default()
         }),

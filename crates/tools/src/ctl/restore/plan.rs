@@ -1,42 +1,107 @@
-//! Compares the source with the cluster, page by page.
+//! Compares wanted states with the cluster.
 //!
 //! The plan holds the values to be written, because the history that they come from may be
 //! compacted while the user reads the difference. Keys that are equal are only counted, except
-//! in a Kubernetes namespace, whose controllers may delete them during the restore.
+//! for Kubernetes' objects, which its controllers may change until they have stopped.
 
-use std::cmp::Ordering;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hasher};
+use std::pin::pin;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 
-use super::cluster::{Readable, Writable, is_too_large};
-use super::selection::Selector;
-use etcd_base::pb::etcdserverpb::RangeRequest;
-use etcd_base::pb::{KeyValue, KeyValueFields};
-use etcd_cli::exit::Failure;
+use super::kubernetes::object::{is_gone, is_object, is_terminating};
+use crate::past::{Origin, Registry, Selector, Writable};
+use etcd_base::pb::KeyValueFields;
 use etcd_client::Error;
 
-/// Number of keys in the first page. Pages grow from there, since the size of the values is not
-/// known yet.
-const FIRST_PAGE_KEYS: i64 = 2;
-/// Upstream etcd counts the rest of the range for every page, so small pages would take quadratic
-/// time.
-const PAGE_KEYS_MAX: i64 = 8192;
-/// Size of a page above which the next one is smaller.
-const PAGE_BYTES: usize = 8 << 20;
-
-/// What the user has allowed.
-#[derive(Clone, Copy, Debug)]
+/// What the user has allowed and asked for.
+#[derive(Clone, Debug)]
 pub(super) struct RestorePolicy {
     pub(super) deletes_newer: bool,
     /// Whether keys whose lease is gone are restored without one.
     pub(super) detaches: bool,
-    /// Whether the keys are those of a Kubernetes namespace. Its plan also holds those that are
-    /// equal.
-    pub(super) is_namespace: bool,
+    /// Whether the values are shown.
+    pub(super) shows_values: bool,
+    pub(super) registry: Registry,
 }
 
-/// What is to be done about a key that differs.
+/// The state that a key is to get.
+#[derive(Clone, Debug)]
+pub(super) struct Wanted {
+    pub(super) key: Bytes,
+    /// `None`: absent.
+    pub(super) pair: Option<KeyValueFields>,
+    pub(super) precondition: Precondition,
+}
+
+/// When a key that differs is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Precondition {
+    Always,
+    /// The cluster lacks this Kubernetes object, or is deleting it.
+    Gone,
+    /// Like `Gone`, for an encrypted object that is only presumed to belong to a deleted one.
+    GoneAlongside,
+    /// The key is as a change has left it.
+    Left(Option<Fingerprint>),
+    /// The key is absent, or a terminating object: a change has begun its deletion.
+    Deleting,
+    Never(SkipReason),
+}
+
+/// Identifies a version of a key, even in another history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fingerprint {
+    revision: i64,
+    pub(super) content: u64,
+}
+
+impl Fingerprint {
+    pub(super) fn of(pair: &KeyValueFields) -> Self {
+        let mut hasher = DefaultHasher::new();
+        hasher.write_i64(pair.lease);
+        hasher.write(&pair.value);
+        Self {
+            revision: pair.mod_revision,
+            content: hasher.finish(),
+        }
+    }
+}
+
+impl Wanted {
+    /// Copies, or key and value would keep their whole page in memory.
+    pub(super) fn new(
+        key: &[u8],
+        pair: Option<&KeyValueFields>,
+        precondition: Precondition,
+    ) -> Self {
+        Self {
+            key: Bytes::copy_from_slice(key),
+            pair: pair.map(|pair| detached(pair, &pair.value)),
+            precondition,
+        }
+    }
+
+    pub(super) fn always(key: Bytes, pair: Option<KeyValueFields>) -> Self {
+        Self {
+            key,
+            pair,
+            precondition: Precondition::Always,
+        }
+    }
+}
+
+fn detached(pair: &KeyValueFields, value: &[u8]) -> KeyValueFields {
+    KeyValueFields {
+        key: Bytes::new(),
+        value: Bytes::copy_from_slice(value),
+        ..*pair
+    }
+}
+
+/// What is to be done about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RestoreAction {
     Create,
@@ -44,10 +109,26 @@ pub(super) enum RestoreAction {
     Delete,
     /// It did not exist at the target, and stays.
     Keep,
-    /// Its lease is gone.
-    Skip,
-    /// It does not differ, and is only tracked.
+    Skip(SkipReason),
+    /// It needs no write, and is only tracked.
     Unchanged,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SkipReason {
+    LeaseGone,
+    /// It was changed again after the period that is undone.
+    ChangedSince,
+    /// Kubernetes was deleting it at the target.
+    Terminating,
+    /// Kubernetes would delete it, because of its owners, its namespace or its definition.
+    Orphaned,
+    /// A namespace or a definition that would be deleted, but still has objects.
+    InUse,
+    /// An encrypted object that was deleted together with another, and is presumed unrelated.
+    OwnerUnknown,
+    /// The Lease of kube-controller-manager.
+    ControllersLease,
 }
 
 /// The outcome of a write.
@@ -66,230 +147,227 @@ pub(super) enum WriteStatus {
     Lost,
 }
 
-/// A key that differs.
+/// A key of a plan.
 #[derive(Clone, Debug)]
 pub(super) struct Difference {
-    pub(super) key: Bytes,
+    pub(super) wanted: Wanted,
     pub(super) action: RestoreAction,
-    /// The key's `mod_revision` in the cluster; 0: it is absent.
-    pub(super) seen_revision: i64,
-    /// The latest revision at which the cluster is known to have had the restored key.
-    pub(super) intact_revision: i64,
-    /// Its `create_revision` in the source.
-    pub(super) create_revision: i64,
-    /// The value to write.
-    pub(super) value: Bytes,
-    /// Its lease in the source; 0: none.
-    pub(super) lease: i64,
+    /// Its pair in the cluster. That has a value only if it is shown, or an object's.
+    pub(super) seen: Option<KeyValueFields>,
+    pub(super) seen_value_bytes: usize,
     pub(super) is_lease_gone: bool,
-    /// The length of its value in the cluster.
-    pub(super) seen_value_bytes: Option<usize>,
     pub(super) status: WriteStatus,
+    /// The revision at which the cluster had the restored key.
+    pub(super) written_revision: i64,
 }
 
 impl Difference {
+    pub(super) fn key(&self) -> &Bytes {
+        &self.wanted.key
+    }
+
+    /// The value to write.
+    pub(super) fn value(&self) -> Bytes {
+        let pair = self.wanted.pair.as_ref();
+        pair.map_or_else(Bytes::new, |pair| pair.value.clone())
+    }
+
+    /// Its lease in the source; 0: none.
+    pub(super) fn lease(&self) -> i64 {
+        self.wanted.pair.as_ref().map_or(0, |pair| pair.lease)
+    }
+
+    /// Its `mod_revision` in the cluster; 0: it is absent.
+    pub(super) fn seen_revision(&self) -> i64 {
+        self.seen.as_ref().map_or(0, |pair| pair.mod_revision)
+    }
+
+    pub(super) fn is_put(&self) -> bool {
+        matches!(self.action, RestoreAction::Create | RestoreAction::Update)
+    }
+
     pub(super) fn is_write(&self) -> bool {
-        use RestoreAction::{Create, Delete, Update};
-        matches!(self.action, Create | Update | Delete)
+        self.is_put() || self.action == RestoreAction::Delete
     }
 
     pub(super) fn grows(&self) -> bool {
-        self.seen_value_bytes
-            .is_none_or(|seen| self.value.len() > seen)
+        self.seen.is_none() || self.value().len() > self.seen_value_bytes
     }
 
     pub(super) fn lease_to_write(&self) -> i64 {
-        if self.is_lease_gone { 0 } else { self.lease }
+        if self.is_lease_gone { 0 } else { self.lease() }
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RestorePlan {
-    /// The keys that differ, in key order.
+    /// Objects that were created after its revision count as newer.
+    pub(super) origin: Origin,
+    /// What the user should know about the selection.
+    pub(super) notes: Vec<String>,
+    /// In key order.
     pub(super) differences: Vec<Difference>,
-    /// Number of keys that are as the source has them.
-    pub(super) unchanged: u64,
+    /// Number of keys that need no write, and are not tracked.
+    untracked: usize,
     /// The selectors for which the source has no key.
     pub(super) empty: Vec<Selector>,
+    /// Other objects that Kubernetes will delete, because the plan takes their owners away.
+    pub(super) collected: Vec<Bytes>,
+    /// Whether kube-controller-manager is held back while it is written.
+    pub(super) pauses_controllers: bool,
     /// Whether a write has been sent.
     pub(super) was_started: bool,
 }
 
 impl RestorePlan {
-    pub(super) fn writes(&self) -> usize {
-        self.differences.iter().filter(|it| it.is_write()).count()
-    }
-}
-
-/// `selection` is disjoint and in order.
-pub(super) async fn compare(
-    source: &impl Readable,
-    cluster: &impl Writable,
-    selection: &[Selector],
-    policy: RestorePolicy,
-) -> Result<RestorePlan, Failure> {
-    let mut plan = RestorePlan::default();
-    let mut leases = HashMap::from([(0, true)]);
-    for selector in selection {
-        let (mut earlier, mut current) =
-            (Pager::new(source, selector), Pager::new(cluster, selector));
-        if earlier.peek().await?.is_none() {
-            // The selectors of a namespace are not typed, so they have no mistakes.
-            let is_typed = !policy.is_namespace;
-            if policy.deletes_newer && is_typed && current.peek().await?.is_some() {
-                return Err(Failure::error(format!(
-                    "the source has no {selector}, so --delete-newer would delete all of them: check the key and the target, or use `etcdctl del`"
-                )));
-            }
-            plan.empty.push(selector.clone());
-        }
-        loop {
-            let order = match (earlier.peek().await?, current.peek().await?) {
-                (None, None) => break,
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(was), Some(is)) => was.key.cmp(&is.key),
-            };
-            let was = order.is_le().then(|| earlier.page.pop_front()).flatten();
-            let is = order.is_ge().then(|| current.page.pop_front()).flatten();
-            let lease = was.as_ref().map_or(0, |was| was.lease);
-            // A lease with a key exists.
-            let is_attached = is.as_ref().is_some_and(|is| is.lease == lease);
-            if !is_attached && !leases.contains_key(&lease) {
-                leases.insert(lease, cluster.has_lease(lease).await?);
-            }
-            let is_lease_gone = !is_attached && !leases[&lease];
-            let found = difference(was, is, is_lease_gone, policy);
-            if found
-                .as_ref()
-                .is_none_or(|it| it.action == RestoreAction::Unchanged)
-            {
-                plan.unchanged += 1;
-            }
-            plan.differences.extend(found);
-        }
-    }
-    if plan.empty.len() == selection.len() {
-        let selectors: Vec<_> = selection.iter().map(Selector::to_string).collect();
-        return Err(Failure::error(format!(
-            "nothing to restore: the source has no {}; check the key and the target",
-            selectors.join(" and no ")
-        )));
-    }
-    Ok(plan)
-}
-
-fn difference(
-    was: Option<KeyValueFields>,
-    is: Option<KeyValueFields>,
-    is_lease_gone: bool,
-    policy: RestorePolicy,
-) -> Option<Difference> {
-    let action = match (&was, &is) {
-        (None, _) if policy.deletes_newer => RestoreAction::Delete,
-        (None, _) => RestoreAction::Keep,
-        (Some(_), _) if is_lease_gone && !policy.detaches => RestoreAction::Skip,
-        (Some(_), None) => RestoreAction::Create,
-        (Some(was), Some(is)) => {
-            let lease = if is_lease_gone { 0 } else { was.lease };
-            if is.value == was.value && is.lease == lease {
-                policy.is_namespace.then_some(RestoreAction::Unchanged)?
-            } else {
-                RestoreAction::Update
-            }
-        }
-    };
-    let (value, lease) = match &was {
-        Some(was) if action != RestoreAction::Skip => (&was.value[..], was.lease),
-        was => (&[][..], was.as_ref().map_or(0, |was| was.lease)),
-    };
-    let seen_revision = is.as_ref().map_or(0, |is| is.mod_revision);
-    // Copied, or they would keep their whole page in memory.
-    Some(Difference {
-        key: Bytes::copy_from_slice(&was.as_ref().or(is.as_ref())?.key),
-        action,
-        seen_value_bytes: is.as_ref().map(|is| is.value.len()),
-        seen_revision,
-        intact_revision: seen_revision,
-        create_revision: was.as_ref().map_or(0, |was| was.create_revision),
-        value: Bytes::copy_from_slice(value),
-        lease,
-        is_lease_gone,
-        status: WriteStatus::Pending,
-    })
-}
-
-/// The keys of a selector in order.
-pub(super) struct Pager<'a, R> {
-    keys: &'a R,
-    page: VecDeque<KeyValueFields>,
-    /// The request for the next page, if there is one.
-    next: Option<RangeRequest>,
-}
-
-impl<'a, R: Readable> Pager<'a, R> {
-    pub(super) fn new(keys: &'a R, selector: &Selector) -> Self {
-        let first = RangeRequest {
-            key: selector.key.clone(),
-            range_end: selector.range_end(),
-            limit: FIRST_PAGE_KEYS,
-            ..RangeRequest::default()
-        };
+    pub(super) fn new(origin: Origin) -> Self {
         Self {
-            keys,
-            page: VecDeque::new(),
-            next: Some(first),
+            origin,
+            notes: Vec::new(),
+            differences: Vec::new(),
+            untracked: 0,
+            empty: Vec::new(),
+            collected: Vec::new(),
+            pauses_controllers: false,
+            was_started: false,
         }
     }
 
-    /// Reads no values.
-    pub(super) fn of_keys(keys: &'a R, selector: &Selector) -> Self {
-        let mut pager = Self::new(keys, selector);
-        pager.next = pager.next.map(|first| RangeRequest {
-            keys_only: true,
-            ..first
+    pub(super) fn count(&self, is_meant: impl Fn(&Difference) -> bool) -> usize {
+        self.differences.iter().filter(|it| is_meant(it)).count()
+    }
+
+    pub(super) fn writes(&self) -> usize {
+        self.count(Difference::is_write)
+    }
+
+    pub(super) fn unchanged(&self) -> usize {
+        self.untracked + self.count(|it| it.action == RestoreAction::Unchanged)
+    }
+
+    pub(super) fn find(&self, key: &[u8]) -> Option<&Difference> {
+        let at = self
+            .differences
+            .binary_search_by(|it| it.key()[..].cmp(key));
+        self.differences.get(at.ok()?)
+    }
+}
+
+/// Adds keys to a plan.
+pub(super) struct Planner<'a, C> {
+    cluster: &'a C,
+    policy: &'a RestorePolicy,
+    plan: &'a mut RestorePlan,
+    /// Whether each lease exists.
+    leases: HashMap<i64, bool>,
+}
+
+impl<'a, C: Writable> Planner<'a, C> {
+    pub(super) fn new(
+        cluster: &'a C,
+        policy: &'a RestorePolicy,
+        plan: &'a mut RestorePlan,
+    ) -> Self {
+        Self {
+            cluster,
+            policy,
+            plan,
+            leases: HashMap::from([(0, true)]),
+        }
+    }
+
+    /// Reads these keys, which the plan must lack, and sorts the plan.
+    pub(super) async fn add_all(mut self, wanted: Vec<Wanted>) -> Result<(), Error> {
+        let keys = wanted.iter().map(|it| it.key.clone()).collect();
+        let mut current = pin!(self.cluster.get_each(keys));
+        for wanted in wanted {
+            let seen = current.try_next().await?.flatten();
+            self.add(wanted, seen).await?;
+        }
+        self.plan.differences.sort_by(|a, b| a.key().cmp(b.key()));
+        Ok(())
+    }
+
+    /// Compares Kubernetes' objects again.
+    pub(super) async fn refresh(self) -> Result<(), Error> {
+        let registry = &self.policy.registry;
+        let objects = self
+            .plan
+            .differences
+            .extract_if(.., |it| registry.contains(it.key()));
+        let wanted = objects.map(|it| it.wanted).collect();
+        self.add_all(wanted).await
+    }
+
+    /// `seen`: the key's pair in the cluster.
+    pub(super) async fn add(
+        &mut self,
+        wanted: Wanted,
+        seen: Option<KeyValueFields>,
+    ) -> Result<(), Error> {
+        let lease = wanted.pair.as_ref().map_or(0, |pair| pair.lease);
+        // A lease with a key exists.
+        let is_attached = seen.as_ref().is_some_and(|it| it.lease == lease);
+        if !is_attached && !self.leases.contains_key(&lease) {
+            self.leases
+                .insert(lease, self.cluster.has_lease(lease).await?);
+        }
+        let is_lease_gone = !is_attached && !self.leases[&lease];
+        let action = action(&wanted, seen.as_ref(), is_lease_gone, self.policy);
+        if action == RestoreAction::Unchanged && !self.policy.registry.contains(&wanted.key) {
+            self.plan.untracked += 1;
+            return Ok(());
+        }
+        let needs_value = matches!(action, RestoreAction::Update | RestoreAction::Delete)
+            && (self.policy.shows_values || seen.as_ref().is_some_and(|it| is_object(&it.value)));
+        self.plan.differences.push(Difference {
+            wanted,
+            action,
+            seen_value_bytes: seen.as_ref().map_or(0, |it| it.value.len()),
+            seen: seen.map(|it| detached(&it, if needs_value { &it.value } else { &[] })),
+            is_lease_gone,
+            status: WriteStatus::Pending,
+            written_revision: 0,
         });
-        pager
+        Ok(())
     }
+}
 
-    pub(super) async fn next(&mut self) -> Result<Option<KeyValueFields>, Error> {
-        self.peek().await?;
-        Ok(self.page.pop_front())
-    }
-
-    async fn peek(&mut self) -> Result<Option<&KeyValueFields>, Error> {
-        while self.page.is_empty()
-            && let Some(mut request) = self.next.take()
-        {
-            match self.keys.range(request.clone()).await {
-                Ok(response) => {
-                    self.page = response
-                        .kvs
-                        .into_iter()
-                        .map(KeyValue::into_fields)
-                        .collect();
-                    let Some(last) = self.page.back().filter(|_| response.more) else {
-                        break;
-                    };
-                    request.key = [&last.key[..], &[0]].concat().into();
-                    let sizes = self.page.iter().map(|it| it.key.len() + it.value.len());
-                    request.limit = if sizes.sum::<usize>() > PAGE_BYTES {
-                        (request.limit / 2).max(1)
-                    } else {
-                        (request.limit * 2).min(PAGE_KEYS_MAX)
-                    };
-                }
-                // Large values after many small ones also show as a timeout.
-                Err(error)
-                    if request.limit > 1
-                        && (is_too_large(&error) || error == Error::DeadlineExceeded) =>
-                {
-                    request.limit = (request.limit / 16).max(1);
-                }
-                Err(error) => return Err(error),
+fn action(
+    wanted: &Wanted,
+    seen: Option<&KeyValueFields>,
+    is_lease_gone: bool,
+    policy: &RestorePolicy,
+) -> RestoreAction {
+    use RestoreAction::{Create, Delete, Keep, Skip, Unchanged, Update};
+    let is_skipped = is_lease_gone && !policy.detaches;
+    let action = match (&wanted.pair, seen) {
+        (None, None) => return Unchanged,
+        (None, Some(_)) if policy.deletes_newer => Delete,
+        (None, Some(_)) => Keep,
+        (Some(_), _) if is_skipped => Skip(SkipReason::LeaseGone),
+        (Some(_), None) => Create,
+        (Some(pair), Some(seen)) => {
+            let lease = if is_lease_gone { 0 } else { pair.lease };
+            if seen.value == pair.value && seen.lease == lease {
+                return Unchanged;
             }
-            self.next = Some(request);
+            Update
         }
-        Ok(self.page.front())
+    };
+    let changed = Skip(SkipReason::ChangedSince);
+    match wanted.precondition {
+        Precondition::Gone | Precondition::GoneAlongside
+            if wanted
+                .pair
+                .as_ref()
+                .is_some_and(|pair| !is_gone(pair, seen)) =>
+        {
+            Unchanged
+        }
+        Precondition::Left(left) if seen.map(Fingerprint::of) != left => changed,
+        Precondition::Deleting if seen.is_some_and(|it| !is_terminating(&it.value)) => changed,
+        Precondition::Never(reason) => Skip(reason),
+        _ => action,
     }
 }

@@ -1,34 +1,19 @@
 //! Checks a plan against prefix quotas before anything is written. Otherwise a restore could delete
 //! keys and then get stuck.
 
-use tonic::Code;
-
-use super::cluster::Connected;
 use super::plan::{RestoreAction, RestorePlan};
+use crate::past::Writable;
 use etcd_base::go::{HumanBytes, quote};
-use etcd_base::pb::inspectpb::{Quota, QuotasRequest};
+use etcd_base::pb::inspectpb::Quota;
 use etcd_cli::exit::Failure;
-use etcd_client::Error;
 
 /// Bounds for what a record adds to its key and value. Growth is underestimated, so that no restore
 /// that fits is rejected.
 const RECORD_BYTES_MIN: u64 = 8;
 const RECORD_BYTES_MAX: u64 = 56;
 
-pub(super) async fn check(cluster: &Connected, plan: &RestorePlan) -> Result<(), Failure> {
-    let quotas = match cluster
-        .client
-        .quotas(QuotasRequest {}, cluster.deadline())
-        .await
-    {
-        Ok(response) => response.quotas,
-        // That server has no quotas.
-        Err(Error::Rpc {
-            code: Code::Unimplemented,
-            ..
-        }) => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
+pub(super) async fn check(cluster: &impl Writable, plan: &RestorePlan) -> Result<(), Failure> {
+    let quotas = cluster.quotas().await?;
     match quotas
         .iter()
         .find_map(|quota| Some((quota, shortage(quota, plan)?)))
@@ -47,18 +32,21 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
     let writes = plan
         .differences
         .iter()
-        .filter(|it| it.is_write() && it.key.starts_with(&quota.prefix));
+        .filter(|it| it.is_write() && it.key().starts_with(&quota.prefix));
     for write in writes {
         let record =
-            |value_bytes: usize, overhead: u64| (write.key.len() + value_bytes) as u64 + overhead;
+            |value_bytes: usize, overhead: u64| (write.key().len() + value_bytes) as u64 + overhead;
         let is_deletion = write.action == RestoreAction::Delete;
-        let after = (!is_deletion).then(|| record(write.value.len(), RECORD_BYTES_MIN));
+        let after = (!is_deletion).then(|| record(write.value().len(), RECORD_BYTES_MIN));
         let overhead = if is_deletion {
             RECORD_BYTES_MAX
         } else {
             RECORD_BYTES_MIN
         };
-        let before = write.seen_value_bytes.map(|bytes| record(bytes, overhead));
+        let before = write
+            .seen
+            .as_ref()
+            .map(|_| record(write.seen_value_bytes, overhead));
         keys += i64::from(after.is_some()) - i64::from(before.is_some());
         live += after.unwrap_or(0) as i64 - before.unwrap_or(0) as i64;
         written += after.unwrap_or(0);
@@ -86,22 +74,25 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::{Difference, WriteStatus};
+    use super::super::plan::{Difference, Wanted, WriteStatus};
     use super::*;
+    use crate::past::Origin;
+    use etcd_base::pb::KeyValueFields;
     use etcd_base::pb::inspectpb::Usage;
 
     #[test]
     fn deletions_of_small_keys_make_room_for_their_whole_records() {
-        let write = |action, value_bytes, seen_value_bytes| Difference {
-            key: "a".into(),
+        let pair = |bytes| KeyValueFields {
+            value: vec![0; bytes].into(),
+            ..KeyValueFields::default()
+        };
+        let write = |action, value_bytes, seen_value_bytes: Option<usize>| Difference {
+            wanted: Wanted::always("a".into(), Some(pair(value_bytes))),
             action,
-            seen_revision: 0,
-            intact_revision: 0,
-            create_revision: 0,
-            value: vec![0; value_bytes].into(),
-            lease: 0,
+            seen: seen_value_bytes.map(pair),
+            seen_value_bytes: seen_value_bytes.unwrap_or(0),
+            written_revision: 0,
             is_lease_gone: false,
-            seen_value_bytes,
             status: WriteStatus::Pending,
         };
         // A hundred leased records of 25 bytes each.
@@ -116,7 +107,11 @@ mod tests {
             ..Quota::default()
         };
         let fits = |value_bytes| {
-            let mut plan = RestorePlan::default();
+            let mut plan = RestorePlan::new(Origin {
+                kind: "file",
+                revision: 0,
+                time: None,
+            });
             plan.differences = vec![write(RestoreAction::Delete, 0, Some(0)); 100];
             plan.differences
                 .push(write(RestoreAction::Create, value_bytes, None));

@@ -1,5 +1,5 @@
-//! What a restore prints: bounded lists for people, and everything as JSON. Values are never
-//! printed: they may be secrets.
+//! What a restore prints: bounded lists for people, and everything as JSON. Values may be secrets,
+//! so they are printed only on request.
 
 use std::fmt::Write as _;
 use std::io::{BufWriter, Write as _};
@@ -8,14 +8,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use super::plan::{Difference, RestoreAction, RestorePlan, WriteStatus};
-use super::source::{RestoredFrom, local};
+use super::super::decode;
+use super::options::WriteOptions;
+use super::plan::{Difference, Precondition, RestoreAction, RestorePlan, SkipReason, WriteStatus};
 use etcd_base::go::quote;
 use etcd_cli::counted;
 use etcd_cli::exit::Failure;
 
-/// Number of keys in each list for people.
+/// Number of keys in each list for people, unless the values are shown.
 const LISTED_MAX: usize = 25;
+
+const PAUSE: &str = "kube-controller-manager will restart, and pause for about 20 seconds plus the time of the writes. Meanwhile, \
+Kubernetes does not create, scale or clean up pods, or update endpoints. Running pods are not affected, but k3s restarts as a whole.";
 
 /// The ways in which a write fails: heading and advice.
 const FAILURES: [(WriteStatus, &str, &str); 4] = [
@@ -37,58 +41,121 @@ const FAILURES: [(WriteStatus, &str, &str); 4] = [
     (
         WriteStatus::Lost,
         "deleted again by Kubernetes",
-        "unless they are obsolete, such as expired jobs, stop kube-controller-manager, repeat the command, and start it again",
+        "unless they are obsolete, such as expired jobs, find the cause with `etcdctl history`, and repeat the command",
     ),
 ];
 
-/// What would be written.
-pub(super) fn difference(origin: &RestoredFrom, plan: &RestorePlan) -> String {
-    let mut out = match origin.kind {
-        "history" => "Source: the cluster's history".to_owned(),
-        kind => format!("Source: the {kind}"),
-    };
-    if let Some(time) = origin.time {
-        let _ = write!(out, " at {}", local(time));
-    }
-    let _ = writeln!(out, ", revision {}", origin.revision);
-    for (action, is_lease_gone, sign, heading) in [
-        (RestoreAction::Create, false, '+', "to create"),
-        (
-            RestoreAction::Create,
-            true,
+/// The reasons for leaving a key out: its name in JSON, and the heading.
+const SKIPS: [(SkipReason, &str, &str); 7] = [
+    (
+        SkipReason::LeaseGone,
+        "lease_gone",
+        "to skip, because the lease is gone (see --expired-leases)",
+    ),
+    (
+        SkipReason::ChangedSince,
+        "changed_since",
+        "to spare, because changed again since",
+    ),
+    (
+        SkipReason::Terminating,
+        "terminating",
+        "to skip, because already terminating in the source",
+    ),
+    (
+        SkipReason::Orphaned,
+        "orphaned",
+        "to skip, because an owner is missing, or an owner, the namespace or the definition is terminating",
+    ),
+    (
+        SkipReason::InUse,
+        "in_use",
+        "to spare, because other objects still need this namespace or definition",
+    ),
+    (
+        SkipReason::OwnerUnknown,
+        "owner_unknown",
+        "to leave deleted: encrypted, and deleted at about the same time, but probably for another reason",
+    ),
+    (
+        SkipReason::ControllersLease,
+        "controllers_lease",
+        "to spare, because kube-controller-manager uses it",
+    ),
+];
+
+/// Under which sign and heading a key is listed.
+fn heading(difference: &Difference) -> Option<(char, &'static str)> {
+    let is_presumed = difference.wanted.precondition == Precondition::GoneAlongside;
+    Some(match (difference.action, difference.is_lease_gone) {
+        (RestoreAction::Create, _) if is_presumed => (
             '+',
-            "to create as permanent, because the lease is gone",
+            "to create as presumed dependents, because encrypted and deleted at the same time",
         ),
-        (RestoreAction::Update, false, '~', "to update"),
-        (
-            RestoreAction::Update,
-            true,
-            '~',
-            "to update as permanent, because the lease is gone",
-        ),
-        (RestoreAction::Delete, false, '-', "to delete"),
-        (
-            RestoreAction::Keep,
-            false,
+        (RestoreAction::Create, false) => ('+', "to create"),
+        (RestoreAction::Create, true) => ('+', "to create as permanent, because the lease is gone"),
+        (RestoreAction::Update, false) => ('~', "to update"),
+        (RestoreAction::Update, true) => ('~', "to update as permanent, because the lease is gone"),
+        (RestoreAction::Delete, _) => ('-', "to delete"),
+        (RestoreAction::Keep, _) => (
             '=',
             "to keep although newer than the target (see --delete-newer)",
         ),
-        (
-            RestoreAction::Skip,
-            true,
-            '!',
-            "to skip, because the lease is gone (see --expired-leases)",
-        ),
-    ] {
-        list(&mut out, plan, sign, heading, |it| {
-            it.action == action && it.is_lease_gone == is_lease_gone
-        });
+        (RestoreAction::Skip(reason), _) => ('!', SKIPS.iter().find(|it| it.0 == reason)?.2),
+        (RestoreAction::Unchanged, _) => return None,
+    })
+}
+
+/// What would be written.
+pub(super) fn difference(plan: &RestorePlan, options: &WriteOptions) -> String {
+    let mut out = format!("Source: {}\n", plan.origin);
+    for note in &plan.notes {
+        let _ = writeln!(out, "{note}");
     }
-    let _ = writeln!(out, "{} unchanged", counted(plan.unchanged, "key"));
+    let listed = plan
+        .differences
+        .iter()
+        .filter_map(|it| Some((heading(it)?, it)));
+    let mut listed = Vec::from_iter(listed);
+    listed.sort_by_key(|((sign, heading), _)| ("+~-=!".find(*sign), *heading));
+    let shows_values = options.policy.shows_values;
+    for group in listed.chunk_by(|a, b| a.0 == b.0) {
+        let (sign, heading) = group[0].0;
+        let entries = group.iter().map(|(_, it)| entry(it, shows_values));
+        list(&mut out, (sign, heading), entries, shows_values);
+    }
+    let collected = (
+        '-',
+        "that Kubernetes will then delete, because the owner is gone",
+    );
+    list(
+        &mut out,
+        collected,
+        plan.collected.iter().map(quote),
+        shows_values,
+    );
+    let _ = writeln!(out, "{} unchanged", counted(plan.unchanged(), "key"));
     if plan.writes() == 0 {
         out.push_str("Nothing to write\n");
+    } else if plan.pauses_controllers {
+        let _ = writeln!(out, "{PAUSE}");
     }
     out
+}
+
+fn entry(difference: &Difference, shows_values: bool) -> String {
+    let mut entry = quote(difference.key());
+    if difference.lease() != 0 {
+        let _ = write!(entry, " (lease {:016x})", difference.lease());
+    }
+    if shows_values && difference.is_write() {
+        let [from, to] = [&difference.seen, &difference.wanted.pair]
+            .map(|pair| pair.as_ref().map(|it| &it.value[..]));
+        for line in decode::difference(from, to).lines() {
+            let _ = write!(entry, "\n      {line}");
+        }
+    }
+    entry
 }
 
 /// What was written; empty if nothing was attempted.
@@ -98,73 +165,111 @@ pub(super) fn result(plan: &RestorePlan) -> String {
         return out;
     }
     for (status, why, _) in FAILURES {
-        list(&mut out, plan, '!', &format!("{why}, not restored"), |it| {
-            it.status == status
-        });
+        let failed = Vec::from_iter(plan.differences.iter().filter(|it| it.status == status));
+        let entries = failed.iter().map(|it| entry(it, false));
+        list(
+            &mut out,
+            ('!', &format!("{why}, not restored")),
+            entries,
+            false,
+        );
     }
-    let done = count(plan, |it| it.status == WriteStatus::Done);
-    let _ = writeln!(out, "Restored {done} of {}", counted(plan.writes(), "key"));
+    let done = plan.count(|it| it.status == WriteStatus::Done);
+    let verb = if plan.origin.kind == "file" {
+        "Imported"
+    } else {
+        "Restored"
+    };
+    let _ = writeln!(out, "{verb} {done} of {}", counted(plan.writes(), "key"));
     out
 }
 
-/// Why a restore that ran to its end is no success.
-pub(super) fn shortfall(plan: &RestorePlan, accepts_skipped: bool) -> Option<String> {
+/// Why a command that ran to its end is no success.
+pub(super) fn shortfall(plan: &RestorePlan, options: &WriteOptions) -> Option<String> {
     let failed =
-        FAILURES.map(|(status, why, advice)| (count(plan, |it| it.status == status), why, advice));
-    let skipped = (
-        count(plan, |it| {
-            it.action == RestoreAction::Skip && !accepts_skipped
+        FAILURES.map(|(status, why, advice)| (plan.count(|it| it.status == status), why, advice));
+    // Some pod is shutting down at any moment.
+    let registry = &options.policy.registry;
+    let is_pod = |it: &Difference| {
+        registry
+            .path(it.key())
+            .is_some_and(|path| path.resource == "pods/")
+    };
+    let has_other = plan.writes() > 0 || plan.unchanged() > 0;
+    let doomed = |reason| {
+        plan.count(|it| it.action == RestoreAction::Skip(reason) && !(is_pod(it) && has_other))
+    };
+    let doomed = [
+        (
+            doomed(SkipReason::Terminating),
+            "already terminating in the source",
+            "choose an earlier target, or use --undelete",
+        ),
+        (
+            doomed(SkipReason::Orphaned),
+            "that Kubernetes would delete again",
+            "select their owners too, at a target before the deletion began",
+        ),
+    ];
+    let leased = (
+        plan.count(|it| {
+            it.action == RestoreAction::Skip(SkipReason::LeaseGone) && !options.accepts_skipped
         }),
         "whose lease is gone",
         "accept that with --expired-leases=skip, or make such keys permanent with --expired-leases=detach",
     );
-    let reasons = failed.into_iter().chain([skipped]).filter(|it| it.0 > 0);
-    let reasons: Vec<_> = reasons
-        .map(|(keys, why, advice)| format!("{} {why} ({advice})", counted(keys, "key")))
-        .collect();
-    (!reasons.is_empty()).then(|| format!("not restored: {}", reasons.join("; ")))
-}
-
-fn count(plan: &RestorePlan, is_meant: impl Fn(&Difference) -> bool) -> usize {
-    plan.differences.iter().filter(|it| is_meant(it)).count()
+    let is_futile = plan.writes() == 0 && doomed.iter().any(|it| it.0 > 0);
+    let reasons = failed
+        .into_iter()
+        .chain(doomed)
+        .chain([leased])
+        .filter(|it| it.0 > 0);
+    let reasons = Vec::from_iter(
+        reasons.map(|(keys, why, advice)| format!("{} {why} ({advice})", counted(keys, "key"))),
+    );
+    let is_failure = !reasons.is_empty() && (is_futile || !options.is_dry_run);
+    is_failure.then(|| format!("not restored: {}", reasons.join("; ")))
 }
 
 fn list(
     out: &mut String,
-    plan: &RestorePlan,
-    sign: char,
-    heading: &str,
-    is_meant: impl Fn(&Difference) -> bool,
+    (sign, heading): (char, &str),
+    entries: impl ExactSizeIterator<Item = String>,
+    is_whole: bool,
 ) {
-    let keys = count(plan, &is_meant);
+    let keys = entries.len();
     if keys == 0 {
         return;
     }
     let _ = writeln!(out, "{} {heading}:", counted(keys, "key"));
-    let meant = plan.differences.iter().filter(|it| is_meant(it));
-    for difference in meant.take(LISTED_MAX) {
-        let _ = write!(out, "  {sign} {}", quote(&difference.key));
-        if difference.lease != 0 {
-            let _ = write!(out, " (lease {:016x})", difference.lease);
-        }
-        out.push('\n');
+    let listed = if is_whole { keys } else { keys.min(LISTED_MAX) };
+    for entry in entries.take(listed) {
+        let _ = writeln!(out, "  {sign} {entry}");
     }
-    if keys > LISTED_MAX {
-        let _ = writeln!(out, "  and {} more; -w json lists all", keys - LISTED_MAX);
+    if keys > listed {
+        let _ = writeln!(
+            out,
+            "  and {} more; --diff and -w json list all",
+            keys - listed
+        );
     }
 }
 
-/// One object on one line, written key by key. Keys are in base64, as in all of etcdctl's JSON.
-pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Failure> {
+/// One object on one line, written key by key. Keys and values are in base64, as in all of
+/// etcdctl's JSON.
+pub(super) fn json(plan: &RestorePlan, options: &WriteOptions) -> Result<(), Failure> {
     let mut out = BufWriter::new(std::io::stdout().lock());
-    let empty = plan.empty.iter().map(|it| STANDARD.encode(&it.key));
+    let empty = Vec::from_iter(plan.empty.iter().map(|it| STANDARD.encode(&it.key)));
+    let collected = Vec::from_iter(plan.collected.iter().map(|key| STANDARD.encode(key)));
     write!(
         out,
-        r#"{{"source":"{}","revision":{},"unchanged":{},"not_in_source":{},"keys":["#,
-        origin.kind,
-        origin.revision,
-        plan.unchanged,
-        json!(empty.collect::<Vec<_>>()),
+        r#"{{"source":"{}","revision":{},"unchanged":{},"not_in_source":{},"pauses_controllers":{},"collected":{},"keys":["#,
+        plan.origin.kind,
+        plan.origin.revision,
+        plan.unchanged(),
+        json!(empty),
+        plan.pauses_controllers,
+        json!(collected),
     )?;
     let mut separator = "";
     for difference in &plan.differences {
@@ -173,7 +278,7 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
             RestoreAction::Update => "update",
             RestoreAction::Delete => "delete",
             RestoreAction::Keep => "keep",
-            RestoreAction::Skip => "skip",
+            RestoreAction::Skip(_) => "skip",
             RestoreAction::Unchanged => continue,
         };
         let result = match difference.status {
@@ -185,15 +290,29 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
             WriteStatus::TooLarge => "too_large",
             WriteStatus::Lost => "lost",
         };
-        write!(
-            out,
-            r#"{}{{"key":"{}","action":"{action}","mod_revision":{},"lease":{},"lease_gone":{},"result":"{result}"}}"#,
-            std::mem::replace(&mut separator, ","),
-            STANDARD.encode(&difference.key),
-            difference.seen_revision,
-            difference.lease,
-            difference.is_lease_gone,
-        )?;
+        let mut entry = json!({
+            "key": STANDARD.encode(difference.key()),
+            "action": action,
+            "mod_revision": difference.seen_revision(),
+            "lease": difference.lease(),
+            "lease_gone": difference.is_lease_gone,
+            "result": result,
+        });
+        if let Some((_, name, _)) = SKIPS
+            .iter()
+            .find(|it| difference.action == RestoreAction::Skip(it.0))
+        {
+            entry["reason"] = json!(name);
+        }
+        if options.policy.shows_values && difference.is_write() {
+            for (name, pair) in [
+                ("value", &difference.wanted.pair),
+                ("current_value", &difference.seen),
+            ] {
+                entry[name] = json!(pair.as_ref().map(|it| STANDARD.encode(&it.value)));
+            }
+        }
+        write!(out, "{}{entry}", std::mem::replace(&mut separator, ","))?;
     }
     writeln!(out, "]}}")?;
     Ok(out.flush()?)

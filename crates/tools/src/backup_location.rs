@@ -9,7 +9,7 @@ use etcd_cli::{Flag, Invocation};
 
 const STORE_PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
 
-pub(super) const FROM: Flag = Flag::text(
+pub(crate) const FROM: Flag = Flag::text(
     "from",
     "archive location: a directory, s3://bucket/directory, gs://… or az://… (default: ETCD_BACKUP_TO, also in /etc/etcd/backup.conf)",
 )
@@ -17,38 +17,42 @@ pub(super) const FROM: Flag = Flag::text(
 
 /// Why a command without `--from` has no archive.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NoLocation {
+pub(crate) enum NoLocation {
     #[error("required flag(s) \"from\" not set, and {0}")]
     Settings(#[from] SettingsError),
     #[error("required flag(s) \"from\" not set, and /{SETTINGS} has no {LOCATION_VARIABLE}")]
     NotConfigured,
 }
 
-pub(super) struct BackupLocation {
-    pub(super) location: String,
+pub(crate) struct BackupLocation {
+    pub(crate) location: String,
     /// This host's settings, as far as they apply to the location.
-    pub(super) variables: Vec<(String, String)>,
+    pub(crate) variables: Vec<(String, String)>,
 }
 
 impl BackupLocation {
-    pub(super) fn of(invocation: &Invocation) -> Result<Self, Failure> {
+    pub(crate) fn of(invocation: &Invocation) -> Result<Self, Failure> {
         if !invocation.flags.is_given("from") {
             invocation.takes(0..=0, "pass the location with --from")?;
         }
         Self::given_or_configured(invocation).map_err(Failure::error)
     }
 
-    pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, NoLocation> {
+    /// The location in this host's settings.
+    pub(crate) fn configured() -> Result<Self, NoLocation> {
+        let variables = configured_variables()?;
+        let location = variable(LOCATION_VARIABLE, &variables);
+        Ok(Self {
+            location: location.ok_or(NoLocation::NotConfigured)?,
+            variables,
+        })
+    }
+
+    pub(crate) fn given_or_configured(invocation: &Invocation) -> Result<Self, NoLocation> {
         let flags = &invocation.flags;
         let given = flags.is_given("from").then(|| flags.text("from"));
         let Some(location) = given.or_else(|| variable(LOCATION_VARIABLE, &[])) else {
-            let variables = configured_variables()?;
-            let location = variable(LOCATION_VARIABLE, &variables);
-            let location = location.ok_or(NoLocation::NotConfigured)?;
-            return Ok(Self {
-                location,
-                variables,
-            });
+            return Self::configured();
         };
         // Whoever names a location need not be able to read the settings.
         let mut variables = configured_variables().unwrap_or_default();
@@ -72,7 +76,7 @@ impl BackupLocation {
         })
     }
 
-    pub(super) async fn open(&self, keys: &ReaderKeys) -> Result<Archive, Failure> {
+    pub(crate) async fn open(&self, keys: &ReaderKeys) -> Result<Archive, Failure> {
         open_location(&self.location, &self.variables, keys).await
     }
 }

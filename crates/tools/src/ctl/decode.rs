@@ -1,16 +1,24 @@
-//! `get --decode`: values in readable form. JSON is indented; protobuf values of Kubernetes are
-//! shown with kind, metadata and numbered fields; other bytes are quoted.
+//! Values in readable form, and their differences. JSON is indented; protobuf values of Kubernetes
+//! are shown with kind, metadata and numbered fields; other bytes are quoted.
 
 use etcd_base::go::{escape_controls, quote};
 use etcd_base::pb::{EncodedField, KeyValue};
 use prost::Message;
+use serde::de::IgnoredAny;
+use similar::TextDiff;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 /// Prefix of every protobuf value of Kubernetes.
 const KUBERNETES: &[u8] = b"k8s\0";
 
 /// Maximum depth of nested messages to decode.
 const DEPTH_MAX: usize = 16;
+
+/// Number of equal lines around each difference.
+const CONTEXT_LINES: usize = 3;
+/// After this time, a difference is no longer the shortest.
+const DIFFERENCE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// `runtime.Unknown`, the envelope.
 #[derive(Clone, PartialEq, Message)]
@@ -59,29 +67,79 @@ pub(super) fn show(pairs: &[KeyValue]) -> String {
     out
 }
 
-fn value(bytes: &[u8]) -> String {
+pub(super) fn value(bytes: &[u8]) -> String {
     if let Some(object) = bytes.strip_prefix(KUBERNETES).and_then(kubernetes) {
         return object;
     }
-    match serde_json::from_slice::<serde_json::Value>(bytes) {
-        Ok(json) if json.is_object() || json.is_array() => indented(&json),
+    match str::from_utf8(bytes).map(str::trim_ascii) {
+        Ok(json)
+            if json.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(json).is_ok() =>
+        {
+            indented(json)
+        }
         _ => format!("{}\n", plain(bytes)),
     }
 }
 
-/// serde_json escapes only ASCII controls below the space; the others get JSON's escapes here.
-fn indented(json: &serde_json::Value) -> String {
-    let mut out = String::new();
-    for c in format!("{json:#}\n").chars() {
-        if !is_control(c) {
-            out.push(c);
+/// The lines that differ, with `-` and `+`, and some around them. `None`: there is no value.
+pub(super) fn difference(from: Option<&[u8]>, to: Option<&[u8]>) -> String {
+    let mut texts = [from, to].map(|bytes| bytes.map(value).unwrap_or_default());
+    if texts[0] == texts[1] && from != to {
+        // They differ in what the readable form hides, such as the layout of JSON.
+        texts = [from, to].map(|bytes| quote(bytes.unwrap_or_default()) + "\n");
+    }
+    let mut config = TextDiff::configure();
+    let lines = config
+        .timeout(DIFFERENCE_TIME_MAX)
+        .diff_lines(&texts[0], &texts[1]);
+    let groups = lines.grouped_ops(CONTEXT_LINES).into_iter().map(|group| {
+        let changes = group
+            .iter()
+            .flat_map(|operation| lines.iter_changes(operation));
+        String::from_iter(changes.map(|line| format!("{} {}", line.tag(), line.value())))
+    });
+    Vec::from_iter(groups).join("...\n")
+}
+
+/// Changes only the white space of valid JSON: parsing it would round numbers, and drop repeated
+/// names. Control characters in strings get JSON's escapes.
+fn indented(json: &str) -> String {
+    let (mut out, mut depth, mut is_string) = (String::new(), 0, false);
+    let new_line = |out: &mut String, depth: usize| {
+        out.push('\n');
+        out.extend(std::iter::repeat_n("  ", depth.min(4 * DEPTH_MAX)));
+    };
+    let (mut chars, mut is_open) = (json.chars(), false);
+    while let Some(c) = chars.next() {
+        if !is_string && c.is_ascii_whitespace() {
             continue;
         }
-        for unit in c.encode_utf16(&mut [0; 2]) {
-            let _ = write!(out, "\\u{unit:04x}");
+        let is_end = !is_string && matches!(c, '}' | ']');
+        depth -= usize::from(is_end);
+        // An empty object or array stays on its line.
+        if std::mem::take(&mut is_open) != is_end {
+            new_line(&mut out, depth);
+        }
+        if is_control(c) {
+            out.extend(
+                c.encode_utf16(&mut [0; 2])
+                    .iter()
+                    .map(|unit| format!("\\u{unit:04x}")),
+            );
+            continue;
+        }
+        out.push(c);
+        match c {
+            '"' => is_string = !is_string,
+            '\\' => out.extend(chars.next()),
+            _ if is_string => {}
+            '{' | '[' => (depth, is_open) = (depth + 1, true),
+            ',' => new_line(&mut out, depth),
+            ':' => out.push(' '),
+            _ => {}
         }
     }
-    out
+    out + "\n"
 }
 
 /// Control characters and bidi controls, except those that lay out a value of several lines.
@@ -162,8 +220,26 @@ mod tests {
     #[test]
     fn json_is_indented_and_text_is_unchanged() {
         assert_eq!(value(br#"{"a":[1]}"#), "{\n  \"a\": [\n    1\n  ]\n}\n");
+        assert_eq!(
+            value(br#" {"a" : 1.10, "a":[ ],"b\"{,":123456789012345678901234567890}"#),
+            "{\n  \"a\": 1.10,\n  \"a\": [],\n  \"b\\\"{,\": 123456789012345678901234567890\n}\n"
+        );
         assert_eq!(value(b"7"), "7\n");
         assert_eq!(value(b"\x01\xff"), "\"\\x01\\xff\"\n");
+    }
+
+    #[test]
+    fn a_difference_shows_every_change() {
+        let between = |from: &str, to: &str| difference(Some(from.as_bytes()), Some(to.as_bytes()));
+        assert_eq!(between("a", "b"), "- a\n+ b\n");
+        assert_eq!(between("a", "a"), "");
+        assert_eq!(between("[1]", "[ 1]"), "- \"[1]\"\n+ \"[ 1]\"\n");
+        assert_eq!(
+            between("[1,2]", "[1,3]"),
+            "  [\n    1,\n-   2\n+   3\n  ]\n"
+        );
+        assert_eq!(difference(Some(b""), None), "- \n");
+        assert_eq!(difference(None, Some(b"a\nb")), "+ a\n+ b\n");
     }
 
     #[test]

@@ -1,0 +1,172 @@
+//! Takes a plan through its guards, its confirmation, its writes and the final check.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+
+use super::apply::{REPEAT, apply};
+use super::kubernetes::hold::{Hold, HoldError};
+use super::kubernetes::object::{is_gone, is_object};
+use super::kubernetes::{collisions, guards, order};
+use super::options::WriteOptions;
+use super::plan::{Difference, Planner, RestorePlan, WriteStatus};
+use super::quotas;
+use crate::past::Writable;
+use crate::progress;
+use etcd_base::pb::KeyValueFields;
+use etcd_cli::exit::Failure;
+use etcd_client::Error;
+
+/// How long restarted controllers get to act before the final check. The namespace controller
+/// waits five seconds before it empties a terminating namespace.
+const SETTLE_TIME: Duration = Duration::from_secs(8);
+const ENCRYPTED_SERVICES: &str = "Encrypted services hide their node ports and cluster IPs: afterwards, look for duplicates with kubectl";
+
+/// The user's side.
+pub(super) trait Dialog {
+    fn show(&self, plan: &RestorePlan) -> Result<(), Failure>;
+    async fn confirm(&self, plan: &RestorePlan) -> Result<(), Failure>;
+}
+
+/// Leaves the outcome of each key in the plan.
+pub(super) async fn carry_out(
+    cluster: &impl Writable,
+    plan: &mut RestorePlan,
+    options: &WriteOptions,
+    dialog: &impl Dialog,
+) -> Result<(), Failure> {
+    let registry = &options.policy.registry;
+    let shown = progress::spinner("checking");
+    let objection = examine(cluster, plan, options).await?;
+    let hold = if objection.is_none() && guards::needs_hold(plan, registry) {
+        Hold::find(cluster, registry, options.are_controllers_stopped).await
+    } else {
+        Ok(None)
+    };
+    drop(shown);
+    plan.pauses_controllers = matches!(hold, Ok(Some(_)));
+    if collisions::has_encrypted_service(plan, registry) {
+        plan.notes.push(ENCRYPTED_SERVICES.to_owned());
+    }
+    dialog.show(plan)?;
+    refuse(objection)?;
+    let hold = hold.map_err(|error| nothing_written(&error))?;
+    quotas::check(cluster, plan).await?;
+    if options.is_dry_run || plan.writes() == 0 {
+        return Ok(());
+    }
+    dialog.confirm(plan).await?;
+    let Some(hold) = hold else {
+        write(cluster, plan, options).await?;
+        return Ok(mark_lost(cluster, plan, options).await?);
+    };
+    let waiting = progress::spinner("waiting for kube-controller-manager to stop");
+    let held = hold.during(async {
+        drop(waiting);
+        // Until now, the controllers may have deleted or changed more objects.
+        let confirmed = summary(plan);
+        Planner::new(cluster, &options.policy, plan)
+            .refresh()
+            .await?;
+        let objection = examine(cluster, plan, options).await?;
+        if objection.is_some() || summary(plan) != confirmed {
+            dialog.show(plan)?;
+            refuse(objection)?;
+            dialog.confirm(plan).await?;
+        }
+        write(cluster, plan, options).await
+    });
+    let held = Box::pin(held).await;
+    held.map_err(|error| failed(plan, &error, REPEAT))??;
+    let _shown = progress::spinner("waiting for kube-controller-manager to go on");
+    let resumed = hold.await_leader().await;
+    if !matches!(resumed, Err(HoldError::NotRestarted)) {
+        tokio::time::sleep(SETTLE_TIME).await;
+    }
+    mark_lost(cluster, plan, options).await?;
+    resumed.map_err(Failure::error)
+}
+
+/// Adjusts the plan to Kubernetes' rules. Returns why it must not be written.
+async fn examine(
+    cluster: &impl Writable,
+    plan: &mut RestorePlan,
+    options: &WriteOptions,
+) -> Result<Option<String>, Error> {
+    let registry = &options.policy.registry;
+    let objections = [
+        guards::examine(cluster, plan, registry).await?,
+        collisions::duplicates(cluster, plan, registry, &options.allowed_duplicates).await?,
+        collisions::retired_keys(cluster, plan, registry, &options.allowed_keys).await?,
+    ];
+    Ok(objections
+        .into_iter()
+        .flatten()
+        .reduce(|all, next| format!("{all}.\nAlso, {next}")))
+}
+
+fn refuse(objection: Option<String>) -> Result<(), Failure> {
+    objection.map_or(Ok(()), |objection| Err(nothing_written(&objection)))
+}
+
+fn nothing_written(why: &dyn std::fmt::Display) -> Failure {
+    Failure::error(format!("nothing was written: {why}"))
+}
+
+/// With advice, if some keys may have been written.
+pub(super) fn failed(plan: &RestorePlan, why: &dyn std::fmt::Display, advice: &str) -> Failure {
+    if plan.was_started {
+        Failure::error(format!("{why}; the restore is incomplete: {advice}"))
+    } else {
+        nothing_written(why)
+    }
+}
+
+/// What the user has agreed to.
+fn summary(plan: &RestorePlan) -> impl PartialEq + use<> {
+    let writes = plan.differences.iter().filter(|it| it.is_write());
+    let writes = writes.map(|it| (it.key().clone(), it.action, it.seen_revision()));
+    (Vec::from_iter(writes), plan.collected.clone())
+}
+
+async fn write(
+    cluster: &impl Writable,
+    plan: &mut RestorePlan,
+    options: &WriteOptions,
+) -> Result<(), Failure> {
+    let (shown, total) = (progress::spinner("writing"), plan.writes());
+    let progress = |done| shown.say(|| format!("writing: {done} of {total} keys"));
+    let waves = order::waves(plan, &options.policy.registry);
+    let applied = apply(cluster, plan, &waves, progress).await;
+    applied.map_err(|error| failed(plan, &error, error.advice()))
+}
+
+/// Finds the written objects that have not stayed.
+async fn mark_lost(
+    cluster: &impl Writable,
+    plan: &mut RestorePlan,
+    options: &WriteOptions,
+) -> Result<(), Error> {
+    let is_written_object = |it: &&mut Difference| {
+        let is_written = it.is_put() && it.status == WriteStatus::Done;
+        is_written && options.policy.registry.contains(it.key()) && is_object(&it.value())
+    };
+    let written = Vec::from_iter(plan.differences.iter_mut().filter(is_written_object));
+    let keys = written.iter().map(|it| it.key().clone()).collect();
+    let mut current = pin!(cluster.get_each(keys));
+    for object in written {
+        let current = current.try_next().await?.flatten();
+        // An encrypted object is still the same if its key was not created again.
+        let created = current.as_ref().map(|it| it.create_revision);
+        let written = KeyValueFields {
+            value: object.value(),
+            create_revision: created.unwrap_or(0).min(object.written_revision),
+            ..KeyValueFields::default()
+        };
+        if is_gone(&written, current.as_ref()) {
+            object.status = WriteStatus::Lost;
+        }
+    }
+    Ok(())
+}

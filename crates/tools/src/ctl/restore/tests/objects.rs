@@ -1,0 +1,353 @@
+//! Kubernetes' objects as kube-apiserver stores them, and the guards that need no controllers.
+
+use std::cell::RefCell;
+
+use prost::encoding::bytes::encode;
+use serde_json::json;
+
+use super::super::options::WriteOptions;
+use super::super::{state, undelete, undo};
+use super::cluster::{Model, Ran, options, run};
+use crate::past::{Selection, Selector};
+use etcd_archive::{Moment, Period, Target};
+
+pub(super) const DEFINITION: &str =
+    "apiextensions.k8s.io/customresourcedefinitions/widgets.example.org";
+const CLAIM: &str = "persistentvolumeclaims/a/data";
+
+/// A protobuf message of fields with a length.
+pub(super) fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
+    let mut out = Vec::new();
+    fields
+        .iter()
+        .for_each(|(tag, value)| encode(*tag, &value.to_vec(), &mut out));
+    out
+}
+
+pub(super) fn protobuf(metadata: &[u8], spec: &[u8]) -> Vec<u8> {
+    [
+        b"k8s\0",
+        &message(&[(2, &message(&[(1, metadata), (2, spec)]))])[..],
+    ]
+    .concat()
+}
+
+fn object(uid: &str, owner: Option<&str>, replicas: u32) -> String {
+    let owners = Vec::from_iter(owner.map(|uid| json!({"apiVersion": "apps/v1", "uid": uid})));
+    json!({"metadata": {"uid": uid, "ownerReferences": owners}, "spec": {"replicas": replicas}})
+        .to_string()
+}
+
+fn terminating(uid: &str) -> String {
+    json!({"metadata": {"uid": uid, "deletionTimestamp": "2026-12-23T10:15:30Z"}}).to_string()
+}
+
+/// A cluster whose controllers are stopped.
+struct Stopped {
+    cluster: RefCell<Model>,
+    options: WriteOptions,
+}
+
+impl Stopped {
+    fn new() -> Self {
+        let mut options = options();
+        options.are_controllers_stopped = true;
+        let cluster = RefCell::new(Model::new(0));
+        Self { cluster, options }
+    }
+
+    /// Returns the revision.
+    fn put(&self, path: &str, value: impl Into<Vec<u8>>) -> i64 {
+        let model = &mut *self.cluster.borrow_mut();
+        model.put(format!("/registry/{path}"), value.into(), 0);
+        model.mvcc.revision()
+    }
+
+    fn delete(&self, paths: &[&str]) -> i64 {
+        let model = &mut *self.cluster.borrow_mut();
+        paths
+            .iter()
+            .for_each(|path| model.delete([format!("/registry/{path}").into()]));
+        model.mvcc.revision()
+    }
+
+    fn selection(&self, path: &str) -> Selection {
+        let selector = Selector::prefix(format!("/registry/{path}"));
+        Selection::new(vec![selector], &self.options.policy.registry)
+    }
+
+    async fn restore(&self, path: &str, revision: i64) -> Ran {
+        let (source, policy) = (self.cluster.borrow().source(), &self.options.policy);
+        let past = source
+            .state(Target::Revision(revision), &[], "")
+            .await
+            .unwrap();
+        let plan = state::plan(
+            &past,
+            past.origin(),
+            &self.cluster,
+            &self.selection(path),
+            policy,
+        )
+        .await;
+        run(&self.cluster, &mut plan.unwrap(), &self.options).await
+    }
+
+    async fn undo(&mut self, first: i64, last: i64) -> Ran {
+        self.options.policy.deletes_newer = true;
+        let (source, selection) = (self.cluster.borrow().source(), self.selection(""));
+        let [since, until] = [first, last].map(|it| Some(Moment::Revision(it)));
+        let period = Period { since, until };
+        let plan = undo::plan(
+            &source,
+            &self.cluster,
+            (&selection, None),
+            period,
+            &self.options.policy,
+        )
+        .await;
+        run(&self.cluster, &mut plan.unwrap(), &self.options).await
+    }
+
+    async fn undelete(&self, path: &str) -> Ran {
+        let (source, key) = (
+            self.cluster.borrow().source(),
+            format!("/registry/{path}").into(),
+        );
+        let plan = undelete::plan(&source, &self.cluster, &key, false, &self.options.policy).await;
+        run(&self.cluster, &mut plan.unwrap(), &self.options).await
+    }
+}
+
+#[track_caller]
+fn assert_refused(ran: &Ran, expected: &str) {
+    let error = ran.result.clone().unwrap().unwrap_err();
+    assert!(
+        error.contains(expected) && ran.written.is_empty(),
+        "{error}\n{}",
+        ran.shown
+    );
+}
+
+#[track_caller]
+fn assert_written(ran: &Ran, expected: &[&str]) {
+    assert_eq!(ran.result, Some(Ok(())), "{}", ran.shown);
+    let paths = ran
+        .written
+        .iter()
+        .map(|key| str::from_utf8(&key["/registry/".len()..]).unwrap());
+    assert_eq!(Vec::from_iter(paths), expected, "{}", ran.shown);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_returns_only_if_the_controllers_are_held_or_stopped() {
+    let mut it = Stopped::new();
+    it.options.are_controllers_stopped = false;
+    it.put("services/web", "a service registry that is not Kubernetes");
+    let before = it.put("configmaps/a/b", object("1", None, 1));
+    it.put("configmaps/a/b", object("1", None, 2));
+    it.delete(&["services/web"]);
+    assert_eq!(it.restore("", before).await.written.len(), 2);
+    it.put("configmaps/a/b", object("2", None, 1));
+    assert_refused(&it.restore("", before).await, "it has no Lease");
+    it.delete(&["configmaps/a/b"]);
+    let lease = "leases/kube-system/kube-controller-manager";
+    it.put(lease, "k8s:enc:aesgcm:v1:one:");
+    assert_refused(&it.restore("", before).await, "its Lease is encrypted");
+    it.put(lease, protobuf(b"", &message(&[(1, b"gone")])));
+    assert_refused(&it.restore("", before).await, "nobody renews its Lease");
+    it.options.are_controllers_stopped = true;
+    assert_written(&it.restore("", before).await, &["configmaps/a/b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_under_another_prefix_need_that_prefix() {
+    let mut it = Stopped::new();
+    it.put("namespaces/kube-system", object("1", None, 0));
+    let before = it.put("example.org/widgets/a/b", object("2", None, 0));
+    it.delete(&["example.org/widgets/a/b"]);
+    it.options.policy.registry = crate::past::Registry::new("/other");
+    assert_refused(
+        &it.restore("", before).await,
+        "--kubernetes-prefix=/registry/",
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_written_that_kubernetes_would_delete_again() {
+    let it = Stopped::new();
+    it.put("example.org/widgets/a/b", object("2", None, 0));
+    it.put("statefulsets/a/db", object("3", Some("2"), 0));
+    it.put("pods/a/ending", terminating("4"));
+    let healthy = it.put(DEFINITION, object("1", None, 0));
+    let ending = it.put(DEFINITION, terminating("1"));
+    it.delete(&[
+        "example.org/widgets/a/b",
+        DEFINITION,
+        "statefulsets/a/db",
+        "pods/a/ending",
+    ]);
+    assert_refused(&it.restore("", ending).await, "2 keys already terminating");
+    assert_refused(
+        &it.restore("statefulsets/", healthy).await,
+        "select their owners too",
+    );
+    assert_refused(&it.restore("pods/", healthy).await, "already terminating");
+    assert_written(
+        &it.restore("", healthy).await,
+        &["statefulsets/a/db", "example.org/widgets/a/b", DEFINITION],
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plan_that_endangers_a_volume_claim_is_refused() {
+    let mut it = Stopped::new();
+    it.put("configmaps/a/b", object("1", None, 1));
+    let before = it.put("statefulsets/a/db", object("2", None, 1));
+    it.put("configmaps/a/b", object("1", None, 2));
+    it.put("statefulsets/a/db", object("2", None, 2));
+    let scaled = it.put(CLAIM, object("3", None, 0));
+    assert_refused(&it.restore("statefulsets/", before).await, "\"a/data\"");
+    assert_refused(&it.undo(scaled, scaled).await, "\"a/data\"");
+    assert_written(
+        &it.restore("configmaps/", before).await,
+        &["configmaps/a/b"],
+    );
+
+    // An older claim, which a newer owner has adopted.
+    let created = it.put("clusterroles/new", object("4", None, 0));
+    it.put(CLAIM, object("3", Some("4"), 0));
+    assert_refused(&it.undo(created, created).await, "\"a/data\"");
+    it.put(CLAIM, object("5", None, 0));
+    assert_refused(&it.restore(CLAIM, scaled).await, "\"a/data\"");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undo_spares_what_later_objects_need_and_lists_what_goes_with_its_owner() {
+    let mut it = Stopped::new();
+    let first = it.put("namespaces/a", object("1", None, 0));
+    it.put("events/a/b", object("9", None, 0));
+    it.put("deployments/a/web", object("2", None, 0));
+    let last = it.put("replicasets/a/web", object("3", Some("2"), 0));
+    it.put("pods/a/web", object("4", Some("3"), 0));
+    it.put("configmaps/a/later", object("5", None, 0));
+    let ran = it.undo(first, last).await;
+    assert_written(&ran, &["deployments/a/web", "replicasets/a/web"]);
+    for expected in [
+        "definition:\n  ! \"/registry/namespaces/a\"",
+        "is gone:\n  - \"/registry/pods/a/web\"",
+    ] {
+        assert!(ran.shown.contains(expected), "{}", ran.shown);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_node_port_or_cluster_ip_needs_confirming() {
+    // The node port 30080 is field 5 of a port.
+    let service = |uid: &[u8], address: &[u8]| {
+        protobuf(
+            &message(&[(5, uid)]),
+            &message(&[(1, b"\x28\x80\xeb\x01"), (3, address)]),
+        )
+    };
+    let mut it = Stopped::new();
+    it.put(
+        "services/specs/a/headless",
+        r#"{"metadata":{"uid":"0"},"spec":{"clusterIP":"None"}}"#,
+    );
+    let before = it.put("services/specs/a/old", service(b"1", b"10.96.0.5"));
+    it.delete(&["services/specs/a/old", "services/specs/a/headless"]);
+    it.put("services/specs/b/new", service(b"2", b"None"));
+    it.put(
+        "services/specs/b/json",
+        r#"{"metadata":{"uid":"3"},"spec":{"clusterIPs":["10.96.0.5"]}}"#,
+    );
+    assert_refused(
+        &it.restore("services/specs/a/", before).await,
+        "--allow-duplicate=10.96.0.5,30080",
+    );
+    it.options.allowed_duplicates = vec!["10.96.0.5".to_owned()];
+    assert_refused(
+        &it.restore("services/specs/a/", before).await,
+        "30080 (\"a/old\" and \"b/new\")",
+    );
+    it.options.allowed_duplicates.push("30080".to_owned());
+    assert_eq!(
+        it.restore("services/specs/a/", before).await.written.len(),
+        2
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_encryption_key_that_no_object_uses_needs_confirming() {
+    let wrapped = |id: &[u8]| {
+        [
+            b"k8s:enc:kms:v2:vault:",
+            &message(&[(1, b"x"), (2, id)])[..],
+        ]
+        .concat()
+    };
+    let mut it = Stopped::new();
+    it.put("secrets/a/1", "k8s:enc:aesgcm:v1:one:x");
+    it.put("secrets/a/2", wrapped(b"old"));
+    let before = it.put("secrets/a/3", "k8s:enc:aesgcm:v1:two:x");
+    it.delete(&["secrets/a/1", "secrets/a/2", "secrets/a/3"]);
+    it.put("configmaps/b/1", "k8s:enc:aesgcm:v1:two:y");
+    it.put("secrets/b/2", wrapped(b"new"));
+    assert_refused(
+        &it.restore("secrets/a/", before).await,
+        "--allow-encryption-key=one,vault",
+    );
+    it.options.allowed_keys = vec!["one".to_owned(), "vault".to_owned()];
+    assert_eq!(it.restore("secrets/a/", before).await.written.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn encrypted_secrets_return_with_a_custom_resource_but_not_with_each_other() {
+    let it = Stopped::new();
+    it.put("example.org/widgets/a/db", object("1", None, 0));
+    for path in [
+        "secrets/a/earlier",
+        "secrets/a/db",
+        "secrets/a/kept",
+        "secrets/a/x",
+        "secrets/b/db",
+    ] {
+        it.put(path, "k8s:enc:aesgcm:v1:one:x");
+    }
+    it.delete(&[
+        "secrets/a/earlier",
+        "example.org/widgets/a/db",
+        "secrets/a/db",
+        "secrets/b/db",
+    ]);
+    assert_written(
+        &it.undelete("example.org/widgets/a/db").await,
+        &["secrets/a/db", "example.org/widgets/a/db"],
+    );
+    it.delete(&["secrets/a/db", "secrets/a/x"]);
+    let ran = it.undelete("secrets/a/db").await;
+    assert_written(&ran, &["secrets/a/db"]);
+    assert!(
+        ran.shown.contains("reason:\n  ! \"/registry/secrets/a/x\""),
+        "{}",
+        ran.shown
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undeletion_leaves_out_what_has_survived_or_had_another_cause() {
+    let it = Stopped::new();
+    it.put("deployments/a/web", object("1", None, 0));
+    it.put("replicasets/a/web", object("2", Some("1"), 0));
+    it.put("pods/a/web", object("3", Some("2"), 0));
+    it.put("configmaps/a/other", object("4", None, 0));
+    // With --cascade=orphan. The replica set replaces its pod later.
+    it.put("deployments/a/web", terminating("1"));
+    it.put("replicasets/a/web", object("2", None, 0));
+    it.delete(&["deployments/a/web", "pods/a/web", "configmaps/a/other"]);
+    assert_written(
+        &it.undelete("deployments/a/web").await,
+        &["deployments/a/web"],
+    );
+}
