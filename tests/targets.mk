@@ -215,14 +215,16 @@ clients: deps
 		--libraries $(or $(CARGO_TARGET_DIR),target)/clients $(if $(THROUGH),--through $(THROUGH)) \
 		$(if $(PROXY),--proxy $(PROXY)) $(CLIENT)
 
-## namespaces delete and restore namespaces under a Kubernetes control plane on the server (or ETCD=path);
-##            NAMESPACE_SEEDS=first..end, ETCDCTL=path, KUBERNETES=directory of its programs
+## namespaces delete and restore objects under a Kubernetes control plane on the server (or ETCD=path);
+##            NAMESPACE_SEEDS=first..end, NAMESPACE_SCALE=factor, ETCDCTL=path, KUBERNETES=directory of its programs
 NAMESPACE_SEEDS ?= 0..12
+NAMESPACE_SCALE ?= 1
 namespaces: deps
 	@packaging/deps namespaces
-	$(if $(and $(ETCD),$(ETCDCTL)),,$(BUILD_RELEASE) etcd etcdctl)
+	$(if $(and $(ETCD),$(ETCDCTL)),,$(BUILD_RELEASE) etcd etcdctl etcdutl)
 	tests/namespaces/run --etcd $(or $(ETCD),$(RELEASE)/etcd) --etcdctl $(or $(ETCDCTL),$(RELEASE)/etcdctl) \
-		--kubernetes $(or $(KUBERNETES),$(or $(CARGO_TARGET_DIR),target)/tools/control-plane/bin) --seeds $(NAMESPACE_SEEDS)
+		--kubernetes $(or $(KUBERNETES),$(or $(CARGO_TARGET_DIR),target)/tools/control-plane/bin) --seeds $(NAMESPACE_SEEDS) \
+		--scale $(NAMESPACE_SCALE)
 
 # $(call upstream,DIRECTORY,PROGRAM): a command that runs one of etcd's test programs with our debug build.
 upstream = cd $(if $(ETCD_SOURCE),$(abspath $(ETCD_SOURCE))/tests/$(1),.) && \
