@@ -1,5 +1,6 @@
 //! An archive restores the state of any moment, whatever failed while it was written.
 
+mod changes;
 mod encryption;
 mod object_store;
 mod providers;

@@ -26,6 +26,7 @@ mod gateway;
 mod golden_http;
 mod golden_log;
 mod golden_requests;
+mod history;
 mod http;
 mod json_chunks;
 mod metrics;

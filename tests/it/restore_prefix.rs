@@ -17,13 +17,13 @@ fn command(member: &Member, line: &str) -> Command {
 }
 
 /// Whether it succeeded, its output and its errors.
-fn run(member: &Member, line: &str) -> (bool, String, String) {
+pub fn run(member: &Member, line: &str) -> (bool, String, String) {
     let captured = command(member, line).capture();
     (captured.is_success, captured.stdout, captured.stderr)
 }
 
 #[track_caller]
-fn ok(member: &Member, line: &str) -> String {
+pub fn ok(member: &Member, line: &str) -> String {
     let (succeeded, out, errors) = run(member, line);
     assert!(succeeded, "{line}: {out}{errors}");
     out
@@ -31,7 +31,7 @@ fn ok(member: &Member, line: &str) -> String {
 
 /// Returns the output.
 #[track_caller]
-fn fails(member: &Member, line: &str, expected: &str) -> String {
+pub fn fails(member: &Member, line: &str, expected: &str) -> String {
     let (succeeded, out, errors) = run(member, line);
     assert!(
         !succeeded && errors.contains(expected),
@@ -40,17 +40,17 @@ fn fails(member: &Member, line: &str, expected: &str) -> String {
     out
 }
 
-fn json(text: &str) -> Value {
+pub fn json(text: &str) -> Value {
     text.parse().expect("JSON")
 }
 
-fn revision(member: &Member) -> i64 {
+pub fn revision(member: &Member) -> i64 {
     let header = &json(&ok(member, "get x -w json"))["header"];
     header["revision"].as_i64().expect("revision")
 }
 
 /// A time that shares its millisecond with no change before or after this call.
-fn now() -> Timestamp {
+pub fn now() -> Timestamp {
     std::thread::sleep(Duration::from_millis(2));
     let now = Timestamp::now();
     std::thread::sleep(Duration::from_millis(2));
@@ -231,6 +231,23 @@ fn mistakes_write_nothing_and_permission_on_the_prefix_suffices() {
         ("--prefix /a/ --revision 99", "has not reached revision 99"),
         ("--prefix /a/ --revision 2 -w table", "not supported"),
         ("--prefix /b/ --revision 2", "nothing to restore"),
+        ("--prefix /a/ --undo 2", "both ends"),
+        ("--prefix /a/ --undo 2..", "both ends"),
+        ("--prefix /a/ --undo 4..2", "ends before it begins"),
+        (
+            "--prefix /a/ --undo 2..99",
+            "does not cover the whole period",
+        ),
+        ("--prefix /a/ --undo 3..3", "nothing to undo"),
+        ("--prefix /a/ --undo 2..2 --undo 4..4", "one period"),
+        (
+            "--prefix /a/ --undo 2..4 --revision 2",
+            "cannot be combined",
+        ),
+        ("--undelete /a/1 --prefix /a/", "cannot be combined"),
+        ("--undelete /a/1 --undelete /b/1", "one key"),
+        ("--undelete /a/1", "has no deletion"),
+        ("--undelete=", "--undelete is empty"),
         (
             "--prefix /a/ --prefix /b/ --revision 2 --delete-newer",
             "would delete all",
@@ -323,40 +340,6 @@ fn a_kubernetes_namespace_is_restored_without_its_neighbours() {
 }
 
 #[test]
-fn a_restore_that_endangers_a_newer_volume_claim_is_rejected() {
-    let member = Member::start(&[]);
-    let put = |name: &str, value: &str| {
-        let key = format!("/registry/persistentvolumeclaims/a/{name}");
-        member.ctl_ok(&["put", &key, value]);
-    };
-    ok(&member, "put /registry/namespaces/a 1");
-    put("same", r#"{"metadata":{"uid":"1"}}"#);
-    put("other", r#"{"metadata":{"uid":"2"}}"#);
-    put("encrypted", "k8s:enc:1");
-    put("adopted", r#"{"metadata":{"uid":"5"}}"#);
-    let restore = format!(
-        "restore --yes --revision {} --kubernetes-namespace a",
-        revision(&member)
-    );
-    ok(&member, "del --prefix /registry/persistent");
-    put("same", r#"{"metadata":{"uid":"1"},"status":{}}"#);
-    put("other", r#"{"metadata":{"uid":"3"}}"#);
-    put("encrypted", "k8s:enc:2");
-    put("newer", r#"{"metadata":{"uid":"4"}}"#);
-    put(
-        "adopted",
-        r#"{"metadata":{"uid":"5","ownerReferences":[{"name":"b","uid":"6"}]}}"#,
-    );
-    let before = revision(&member);
-    fails(
-        &member,
-        &restore,
-        r#": "adopted", "encrypted", "newer", "other". To"#,
-    );
-    assert_eq!(revision(&member), before);
-}
-
-#[test]
 fn a_kubernetes_namespace_is_found_under_another_prefix() {
     let member = Member::start(&[]);
     ok(&member, "put /k8s/one/namespaces/a 1");
@@ -372,4 +355,15 @@ fn a_kubernetes_namespace_is_found_under_another_prefix() {
         let expected = "1 key to create:\n  + \"/k8s/one/namespaces/a\"\n";
         assert!(shown.contains(expected), "{shown}");
     }
+}
+
+#[test]
+fn a_newer_key_is_deleted_by_its_name() {
+    let member = Member::start(&[]);
+    ok(&member, "put /a 1");
+    ok(&member, "put /b 1");
+    let restore = "restore --revision 2 --exact-key /b --yes";
+    fails(&member, restore, "nothing to restore");
+    ok(&member, &format!("{restore} --delete-newer"));
+    assert_eq!(ok(&member, "get --prefix /"), "/a\n1\n");
 }

@@ -310,7 +310,10 @@ impl Walk<'_, '_> {
         let idle_until = at_end.map(|log| log.time).max();
         covered.to = covered.to.max(idle_until);
         let to = covered.to.unwrap_or_default().as_millisecond();
-        covered.has_end |= self.query.period.ends_by(covered.last_revision, to);
+        covered.has_end |= match self.query.period.until {
+            None => self.read_index >= timeline.last_index(),
+            Some(_) => self.query.period.ends_by(covered.last_revision, to),
+        };
         idle_until > covered.from
     }
 

@@ -65,7 +65,7 @@ impl Period {
     }
 
     /// Whether it has ended by a revision, and by a time.
-    pub fn ends_by(&self, revision: i64, time: i64) -> bool {
+    pub(super) fn ends_by(&self, revision: i64, time: i64) -> bool {
         match self.until {
             None => false,
             Some(Moment::Revision(last)) => last <= revision,

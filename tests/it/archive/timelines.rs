@@ -16,7 +16,7 @@ fn keys(archive: &str, arguments: &[&str]) -> String {
 }
 
 /// Runs an archiver until it has saved a snapshot and `work` is done.
-fn archiving(member: &Member, directory: &Path, work: impl FnOnce()) {
+pub(super) fn archiving(member: &Member, directory: &Path, work: impl FnOnce()) {
     let (to, state) = (directory.join("archive"), directory.join("state"));
     fs::create_dir_all(&state).expect("directory");
     let _ = fs::remove_file(state.join("log"));
@@ -173,6 +173,14 @@ fn each_restore_of_the_same_point_starts_a_timeline() {
     );
     let log = etcdutl(&[], &["log", &archive, "--key=", "--prefix"]).expect("log");
     assert_eq!(log.lines().count(), 5, "{log}");
+    let history = member.ctl_ok(&["history", "", "--prefix", "--keys-only", &archive]);
+    let is_discarded = |line: &&str| line.ends_with("(discarded by a restore of the cluster)");
+    let discarded = Vec::from_iter(history.lines().filter(is_discarded));
+    assert!(
+        discarded.iter().all(|line| line.starts_with("3 ")),
+        "{history}"
+    );
+    assert!(!discarded.is_empty(), "{history}");
 
     // A key of an abandoned timeline comes back into the running cluster.
     let online = [

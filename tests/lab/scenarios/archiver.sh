@@ -324,22 +324,24 @@ set_up_node_archivers() {
     assert_eq "$(archive_timelines | wc -w)" 1 "timelines of three archivers"
 }
 
+# A sed script that puts the host's own archive in place of the example.
+# shellcheck disable=SC2016
+own_archive='s|s3://bucket/etcd|"$(. /etc/etcd/backup.conf \&\& echo "$ETCD_BACKUP_TO")"|'
+
 team_objects() { sh_in m1 "$admin -n team3 get deployments,replicasets,secrets -o jsonpath='{.items[*].metadata.uid}'"; }
 
 restore_team_namespace() {
-    local objects at number
+    local objects number
     quietly m1 "$admin create namespace team3; $admin -n team3 create secret generic password --from-literal=value=$marker
         $admin -n team3 create deployment web --image=none --replicas=0"
     until_in m1 "$admin -n team3 get replicasets -o name | grep web" || fail "the Deployment gets no ReplicaSet"
     objects=$(team_objects)
-    at=$(quiet_moment)
     quietly m1 "$admin delete namespace team3 --wait=false"
     until_in m1 "$admin get namespace team3 2>&1 | grep NotFound" || fail "the namespace is not deleted"
     await_archived 2
-    follow_upstream 2 log
-    grep -qi 'delete' "$work/guide.log" || fail "the log does not show the deletion: $(<"$work/guide.log")"
-    follow_upstream 2 namespace "s/2026-12-23 10:15:30/$at/; s/^etcdctl restore/& --yes/"
-    for number in 1 2 3; do follow_upstream $number controllers; done
+    follow_upstream 2 history "$own_archive"
+    grep -q 'delete  "/registry/namespaces/team3"' "$work/guide.log" || fail "the history lacks the deletion: $(<"$work/guide.log")"
+    follow_upstream 2 undelete "$own_archive; s/^etcdctl restore/& --yes/"
     for number in 1 2 3; do until_in m$number 'pgrep -x kube-controller' 120 || fail "the controllers do not return on m$number"; done
     sleep 30
     assert_eq "$(team_objects)" "$objects" "the objects of the restored namespace"
@@ -394,7 +396,7 @@ upgrade_and_migrate_nodes() {
     done
     assert_prints m1 Rust bash -c '/proc/$(pgrep -x etcd)/exe --version'
     assert_timelines "$timelines"
-    follow_upstream 3 namespace "s/2026-12-23 10:15:30/$at/; s|--kubernetes-namespace team3|--prefix /app/ --yes|"
+    follow_upstream 3 undelete "$own_archive; s|--undelete [^ ]*|--prefix /app/ --at '$at' --yes|"
     assert_eq "$(sh_in m1 "$as_archiver; etcdctl get --prefix /app/ --print-value-only" | xargs)" "1 $marker" "the restored prefix"
     until_in m1 "$admin create configmap migrated" 400 || fail "the API server accepts no writes after the migration"
 }

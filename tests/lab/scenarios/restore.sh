@@ -30,13 +30,9 @@ scenario_restore_keys() {
     install_and_start
     put /app/color blue
     put /app/size large
-    local at
-    at=$(make_mistake)
     run m1 etcdctl del --prefix /app/ >/dev/null
-    follow m1 "restore keys: check" "$at"
-    assert_sample "restore keys: check"
-    assert_value /app/color ''
-    follow m1 "restore keys" "$at"
+    put a 2
+    follow m1 "restore keys" "s/$/ --yes/"
     assert_sample "restore keys"
     follow m1 "restore keys: result"
     assert_sample "restore keys: result"

@@ -44,6 +44,7 @@ pub(crate) fn describe_period(period: &CoveredPeriod) -> String {
         format!("no revision after {after}")
     };
     match (period.from.map(local), period.to.map(local)) {
+        _ if period.from > period.to => revisions,
         (Some(from), Some(to)) => format!("{revisions}, from {from} to {to}"),
         (None, Some(to)) => format!("{revisions}, until {to}"),
         _ => revisions,

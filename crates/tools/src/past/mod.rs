@@ -21,4 +21,4 @@ pub(crate) use flags::{
 pub(crate) use pager::Pager;
 pub(crate) use registry::{ObjectPath, Registry};
 pub(crate) use selection::{Selection, Selector};
-pub(crate) use source::{Interruption, Origin, PastSource, scratch};
+pub(crate) use source::{Interruption, PastSource, StateOrigin, scratch};

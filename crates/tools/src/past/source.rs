@@ -65,7 +65,7 @@ pub(crate) struct Archived {
 /// The keys at one revision.
 pub(crate) struct PastState<'a> {
     keys: Stored<'a>,
-    origin: Origin,
+    origin: StateOrigin,
     /// The cluster's current revision, once the first read has found it.
     pinned: OnceCell<i64>,
 }
@@ -80,7 +80,7 @@ enum Stored<'a> {
 
 /// A state as it is reported.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
+pub(crate) struct StateOrigin {
     /// `history`, `snapshot`, `archive` or `file`.
     pub(crate) kind: &'static str,
     /// 0: unknown.
@@ -89,7 +89,7 @@ pub(crate) struct Origin {
     pub(crate) time: Option<Timestamp>,
 }
 
-impl std::fmt::Display for Origin {
+impl std::fmt::Display for StateOrigin {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.kind {
             "history" => write!(out, "the cluster's history")?,
@@ -162,8 +162,7 @@ impl PastSource {
             Self::Cluster(_) => add_from(),
             Self::Snapshot { .. } => "choose another snapshot".to_owned(),
             Self::Archive(_) => {
-                "for the last few seconds, leave out --from; `etcdutl backup list` shows older snapshots"
-                    .to_owned()
+                "leave out --from for the last few seconds, which an archive lacks".to_owned()
             }
         }
     }
@@ -350,7 +349,7 @@ fn stored_changes(
 
 impl<'a> PastState<'a> {
     fn new(keys: Stored<'a>, kind: &'static str, revision: i64, time: Option<Timestamp>) -> Self {
-        let origin = Origin {
+        let origin = StateOrigin {
             kind,
             revision,
             time,
@@ -362,8 +361,8 @@ impl<'a> PastState<'a> {
         }
     }
 
-    pub(crate) fn origin(&self) -> Origin {
-        Origin {
+    pub(crate) fn origin(&self) -> StateOrigin {
+        StateOrigin {
             revision: self.pinned.get().copied().unwrap_or(self.origin.revision),
             ..self.origin
         }
@@ -372,7 +371,7 @@ impl<'a> PastState<'a> {
 
 impl Readable for PastState<'_> {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        let Origin { kind, revision, .. } = self.origin();
+        let StateOrigin { kind, revision, .. } = self.origin();
         let request = RangeRequest {
             revision,
             ..request

@@ -9,7 +9,7 @@ use super::super::key_file::{self, KeyFile};
 use super::dialog;
 use super::options::{self, WriteOptions};
 use super::plan::{Planner, RestorePlan, RestorePolicy, Wanted};
-use crate::past::{Origin, Pager, REGISTRY, Selection, Selector, Writable, non_empty};
+use crate::past::{Pager, REGISTRY, Selection, Selector, StateOrigin, Writable, non_empty};
 use crate::progress;
 use etcd_base::go::{path_error, quote};
 use etcd_cli::exit::{Failure, code};
@@ -102,7 +102,7 @@ pub(super) async fn plan(
     cluster: &impl Writable,
     policy: &RestorePolicy,
 ) -> Result<RestorePlan, Failure> {
-    let mut plan = RestorePlan::new(Origin {
+    let mut plan = RestorePlan::new(StateOrigin {
         kind: "file",
         revision: 0,
         time: None,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 
 use super::kubernetes::object::{is_gone, is_object, is_terminating};
-use crate::past::{Origin, Registry, Selector, Writable};
+use crate::past::{Registry, Selector, StateOrigin, Writable};
 use etcd_base::pb::KeyValueFields;
 use etcd_client::Error;
 
@@ -202,7 +202,7 @@ impl Difference {
 #[derive(Debug)]
 pub(super) struct RestorePlan {
     /// Objects that were created after its revision count as newer.
-    pub(super) origin: Origin,
+    pub(super) origin: StateOrigin,
     /// What the user should know about the selection.
     pub(super) notes: Vec<String>,
     /// In key order.
@@ -220,7 +220,7 @@ pub(super) struct RestorePlan {
 }
 
 impl RestorePlan {
-    pub(super) fn new(origin: Origin) -> Self {
+    pub(super) fn new(origin: StateOrigin) -> Self {
         Self {
             origin,
             notes: Vec::new(),

@@ -76,7 +76,7 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
 mod tests {
     use super::super::plan::{Difference, Wanted, WriteStatus};
     use super::*;
-    use crate::past::Origin;
+    use crate::past::StateOrigin;
     use etcd_base::pb::KeyValueFields;
     use etcd_base::pb::inspectpb::Usage;
 
@@ -107,7 +107,7 @@ mod tests {
             ..Quota::default()
         };
         let fits = |value_bytes| {
-            let mut plan = RestorePlan::new(Origin {
+            let mut plan = RestorePlan::new(StateOrigin {
                 kind: "file",
                 revision: 0,
                 time: None,

@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 
 use super::kubernetes::{cascade, namespace};
 use super::plan::{Planner, Precondition, RestoreAction, RestorePlan, RestorePolicy, Wanted};
-use crate::past::{Origin, Pager, Readable, Selection, Selector, Writable};
+use crate::past::{Pager, Readable, Selection, Selector, StateOrigin, Writable};
 use etcd_cli::exit::Failure;
 
 pub(super) async fn plan(
     source: &impl Readable,
-    origin: Origin,
+    origin: StateOrigin,
     cluster: &impl Writable,
     selection: &Selection,
     policy: &RestorePolicy,
@@ -49,7 +49,7 @@ pub(super) async fn plan(
 /// A Kubernetes namespace with its objects, and what it owned elsewhere as far as that is gone.
 pub(super) async fn plan_namespace(
     source: &impl Readable,
-    origin: Origin,
+    origin: StateOrigin,
     cluster: &impl Writable,
     name: &str,
     policy: &RestorePolicy,

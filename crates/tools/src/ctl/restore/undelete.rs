@@ -10,7 +10,9 @@ use bytes::Bytes;
 use super::kubernetes::cascade::{self, Cascade};
 use super::kubernetes::object::{Metadata, is_object, is_terminating};
 use super::plan::{Planner, Precondition, RestorePlan, RestorePolicy, SkipReason, Wanted};
-use crate::past::{Origin, PastSource, Registry, Selector, Writable, describe_period, shown_time};
+use crate::past::{
+    PastSource, Registry, Selector, StateOrigin, Writable, describe_period, shown_time,
+};
 use etcd_archive::{ChangeCoverage, ChangeQuery, KeyChange, Moment, Period, Target};
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
@@ -31,7 +33,7 @@ pub(super) async fn plan(
     let registry = &policy.registry;
     let is_present = cluster.get(key).await?.is_some();
     let first = last_deletion(source, key, registry, is_present, accepts_earlier).await?;
-    let mut plan = RestorePlan::new(Origin {
+    let mut plan = RestorePlan::new(StateOrigin {
         kind: source.kind(),
         revision: first.revision - 1,
         time: None,
@@ -117,13 +119,13 @@ async fn last_deletion(
             )));
         }
         let Some(first) = first else { continue };
-        let mut later = coverage
-            .periods
-            .iter()
-            .filter(|it| it.timeline == first.timeline);
-        let has_gap = later.any(|it| it.after_revision >= first.revision);
-        let gap = has_gap.then(|| "the archive has a gap after it".to_owned());
-        return match coverage.fault.or(gap) {
+        let mut periods = coverage.periods.iter();
+        let own =
+            periods.rfind(|it| it.timeline == first.timeline && it.after_revision < first.revision);
+        let doubt = coverage
+            .fault
+            .unwrap_or("the archive has a gap after it".to_owned());
+        return match own.is_none_or(|it| !it.has_end).then_some(doubt) {
             Some(doubt) if !accepts_earlier => Err(Failure::error(format!(
                 "{} was deleted at revision {}, but perhaps again later, because {doubt}: add --accept-earlier to undo that deletion",
                 quote(key),

@@ -12,7 +12,9 @@ use super::kubernetes::object::is_terminating;
 use super::plan::{
     Fingerprint, Planner, Precondition, RestorePlan, RestorePolicy, SkipReason, Wanted,
 };
-use crate::past::{Origin, PastSource, Registry, Selection, Writable, describe_period, shown_time};
+use crate::past::{
+    PastSource, Registry, Selection, StateOrigin, Writable, describe_period, shown_time,
+};
 use etcd_archive::{
     ChangeCoverage, ChangeQuery, CoveredPeriod, KeyChange, Moment, Period, Target, at_millisecond,
 };
@@ -81,7 +83,7 @@ pub(super) async fn plan(
     };
     touched.retain(|_, wanted| !is_net_unchanged(wanted));
 
-    // The cluster cannot tell that a key which the period has deleted was created and deleted again.
+    // The present does not show that a deleted key was created and deleted again.
     let deleted = touched
         .values()
         .filter(|it| it.precondition == Precondition::Left(None));
@@ -112,7 +114,7 @@ pub(super) async fn plan(
             .await?;
     }
 
-    let mut plan = RestorePlan::new(Origin {
+    let mut plan = RestorePlan::new(StateOrigin {
         kind: source.kind(),
         revision: first - 1,
         time: None,
@@ -143,7 +145,7 @@ fn whole_period(source: &PastSource, coverage: ChangeCoverage) -> Result<Covered
             periods.join(", and ")
         };
         Failure::error(format!(
-            "the {} does not cover the whole period, but {covered}: narrow the period, or {}",
+            "the {} does not cover the whole period; it has {covered}: narrow the period, or {}",
             source.kind(),
             source.alternative()
         ))

@@ -246,6 +246,6 @@ async fn an_undo_needs_the_whole_period() {
         let planned = plan(&Goal::Undo(first, last), &cluster, &options).await;
         let message = planned.err().and_then(|failure| failure.message);
         assert_eq!(message.is_none(), is_covered);
-        assert!(message.is_none_or(|it| it.contains("but revisions 5 to 7")));
+        assert!(message.is_none_or(|it| it.contains("it has revisions 5 to 7")));
     }
 }
