@@ -82,6 +82,25 @@ fn a_follower_lists_changes_with_their_times_values_and_users() {
     assert!(ok(last, &format!("{undo}{ended}")).contains("1 key to spare"));
     assert!(ok(last, &format!("{undo}now --diff")).contains("\n      + one\n"));
     assert_eq!(ok(last, "--user app:a get /a/1"), "/a/1\none\n");
+    fails(
+        last,
+        "--user app:a restore --undelete /a/1 --yes",
+        "created again",
+    );
+
+    // The leader revokes an expired lease as root.
+    let lease = json(&ok(first, "--user app:a lease grant 3600 -w json"))["ID"]
+        .as_i64()
+        .unwrap();
+    ok(first, &format!("--user app:a put /a/2 x --lease {lease:x}"));
+    ok(first, &format!("--user root:r lease revoke {lease:x}"));
+    let ended = ok(last, "--user root:r history /a/2 --deleted");
+    assert!(
+        ended.ends_with(&format!(
+            "  -  delete  \"/a/2\" (lease {lease:016x} ended)\n"
+        )),
+        "{ended}"
+    );
 }
 
 #[test]
@@ -97,7 +116,7 @@ fn a_history_says_what_it_lacks() {
     for expected in [
         "revisions 4 to 5",
         "have been compacted: add --from",
-        "leases are left out",
+        "allocations are left out",
     ] {
         assert!(notes.contains(expected), "{notes}");
     }
@@ -110,12 +129,17 @@ fn a_history_says_what_it_lacks() {
     assert!(
         run(&member, "history /typo")
             .2
-            .contains("There is no change of a key \"/typo\"")
+            .contains("Found no change of a key \"/typo\"")
     );
     fails(
         &member,
         "restore --prefix /registry/ --undo 3..5",
         "add --from",
+    );
+    fails(
+        &member,
+        "history /registry/ --prefix --until 3",
+        "nothing of this period",
     );
 }
 
@@ -171,6 +195,13 @@ fn an_edited_export_is_imported_and_leased_keys_stay_leased() {
     );
     assert!(import(&read, "--yes").0);
     assert_eq!(ok(&target, "get /app/color"), "/app/color\nblue\n");
+
+    std::fs::write(&path, permanent).unwrap();
+    let shown = ok(&source, &format!("import {} --dry-run", path.display()));
+    assert!(
+        shown.contains("as permanent, because the source has no lease:\n  ~ \"/app/owner\""),
+        "{shown}"
+    );
 }
 
 #[test]

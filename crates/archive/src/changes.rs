@@ -105,7 +105,7 @@ impl Replay {
         query: &ChangeQuery<'_>,
     ) -> Result<Vec<KeyChange>, BoxError> {
         let (time, request) = (archived.shown_time(), archived.request.as_ref());
-        let user = request.map_or(String::new(), |it| it.header.username.clone());
+        let user = request.map_or("", |it| it.author()).to_owned();
         let ended_lease = request.and_then(|request| match &request.command {
             Command::LeaseRevoke(revoke) => Some(revoke.id),
             _ => None,
@@ -183,15 +183,43 @@ impl Archive {
         Ok(walk.coverage)
     }
 
-    /// The last entry of a timeline that a restore of the cluster has kept.
+    /// The last entry of a timeline that the restores of the cluster have kept; `None`: all, as far
+    /// as is known.
     fn last_kept(&self, timeline: &Timeline) -> Option<u64> {
-        let restored = self.catalog.timelines.iter().filter(|it| {
-            it.id.restore_id != timeline.id.restore_id && !it.id.cluster_id.is_drill()
-        });
-        let mut forks = restored.filter_map(Timeline::parent);
-        let (_, index, _) = forks.rfind(|(parent, ..)| *parent == timeline.id)?;
-        Some(index)
+        let mut family = self.catalog.family(timeline.id).into_iter();
+        let newest = family.rfind(|it| !it.id.cluster_id.is_drill())?;
+        let (current, own) = (self.ancestry(newest.id), self.ancestry(timeline.id));
+        match current
+            .iter()
+            .find(|(id, _)| is_same_history(*id, timeline.id))
+        {
+            Some((_, kept)) => *kept,
+            // A later restore has bypassed it.
+            None => own
+                .iter()
+                .any(|(id, _)| current.iter().any(|it| is_same_history(it.0, *id)))
+                .then_some(0),
+        }
     }
+
+    /// A timeline, and those from which its cluster was restored, each with the last entry that was
+    /// restored.
+    fn ancestry(&self, id: TimelineId) -> Vec<(TimelineId, Option<u64>)> {
+        let timelines = &self.catalog.timelines;
+        let ancestors = std::iter::successors(Some((id, None)), |&(child, _)| {
+            let own = timelines.iter().filter(|it| is_same_history(it.id, child));
+            let mut forks = own.filter_map(Timeline::parent);
+            let (parent, index, _) =
+                forks.rfind(|(parent, ..)| !is_same_history(*parent, child))?;
+            Some((parent, Some(index)))
+        });
+        ancestors.take(timelines.len() + 1).collect()
+    }
+}
+
+/// Whether no restore lies between two timelines.
+fn is_same_history(one: TimelineId, other: TimelineId) -> bool {
+    one.may_be_of(other.cluster_id, other.restore_id)
 }
 
 struct Walk<'a, 'b> {
@@ -262,6 +290,11 @@ impl Walk<'_, '_> {
                 self.read_index = reach;
                 self.note_unchanged(timeline, snapshot);
                 continue;
+            }
+            if tried_keys.is_some() && snapshot.index > self.read_index {
+                // Retention leaves bare snapshots, so any other gap is a loss.
+                let next = self.read_index + 1;
+                self.note(format_args!("timeline {id} lacks entry {next}"));
             }
             tried_keys = Some(snapshot.keys);
             match self.archive.load::<Replay>(snapshot, self.scratch).await {

@@ -1,6 +1,6 @@
 //! A part of the history, between two times or revisions.
 
-use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds};
+use super::clock::TimeBounds;
 use super::name::SnapshotName;
 
 /// One end of a period.
@@ -13,8 +13,7 @@ pub enum Moment {
 
 /// Both ends are included. `None`: as far as the history goes.
 ///
-/// A change counts as made at the latest time that is possible for it, as in a restore. A bound of
-/// 0 is unknown.
+/// A bound of 0 for the time of a change is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Period {
     pub since: Option<Moment>,
@@ -36,16 +35,14 @@ impl Period {
         match self.until {
             None => false,
             Some(Moment::Revision(last)) => revision > last,
-            Some(Moment::Time(until)) => {
-                time.earliest > until || time.latest > until && !may_precede(time, until)
-            }
+            Some(Moment::Time(until)) => time.earliest > until,
         }
     }
 
     /// Whether a change that is neither earlier nor later may still lie outside.
     pub fn is_undecided(&self, time: TimeBounds) -> bool {
         let may_follow = |until| time.latest == 0 || time.latest > until;
-        matches!(self.since, Some(Moment::Time(since)) if may_precede(time, since))
+        matches!(self.since, Some(Moment::Time(since)) if time.earliest < since)
             || matches!(self.until, Some(Moment::Time(until)) if may_follow(until))
     }
 
@@ -74,10 +71,6 @@ impl Period {
     }
 }
 
-fn may_precede(time: TimeBounds, moment: i64) -> bool {
-    time.earliest < moment - TOLERANCE_MILLISECONDS
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,13 +91,13 @@ mod tests {
             (9_999, 9_999, "before"),
             (0, 9_999, "before"),
             (10_000, 10_000, "inside"),
-            (9_500, 10_500, "inside"),
+            (9_999, 10_500, "undecided"),
             (8_000, 10_500, "undecided"),
             (0, 0, "undecided"),
             (20_000, 20_000, "inside"),
             (15_000, 0, "undecided"),
             (15_000, 21_000, "undecided"),
-            (19_500, 20_500, "after"),
+            (19_999, 20_001, "undecided"),
             (20_001, 0, "after"),
         ] {
             assert_eq!(place(earliest, latest), expected, "{earliest} {latest}");

@@ -66,8 +66,15 @@ fn changes_are_listed_and_undone_around_a_damaged_and_an_expired_log() {
     fails(&member, &format!("{undo} 2..5"), "may be missing");
     assert!(ok(&member, &format!("{undo} 5..5")).contains("1 key to spare"));
     assert_eq!(ok(&member, "get --prefix /a/"), "/a/1\none\n/a/2\nnew\n");
-    ok(&member, &format!("restore --undelete /a/2 --yes {from}"));
+    ok(&member, "del /a/2");
+    let undelete = format!("restore --undelete /a/2 --yes {from}");
+    fails(&member, &undelete, "ends before the last deletion");
+    ok(&member, &format!("{undelete} --revision 5"));
     assert_eq!(ok(&member, "get /a/2"), "/a/2\ntwo\n");
+
+    // The archive does not know that this key was created and deleted again.
+    ok(&member, "del /a/1");
+    assert!(ok(&member, &format!("{undo} 5..5")).contains("since:\n  ! \"/a/1\""));
 
     old_logs
         .iter()

@@ -175,12 +175,15 @@ fn each_restore_of_the_same_point_starts_a_timeline() {
     assert_eq!(log.lines().count(), 5, "{log}");
     let history = member.ctl_ok(&["history", "", "--prefix", "--keys-only", &archive]);
     let is_discarded = |line: &&str| line.ends_with("(discarded by a restore of the cluster)");
-    let discarded = Vec::from_iter(history.lines().filter(is_discarded));
-    assert!(
-        discarded.iter().all(|line| line.starts_with("3 ")),
+    let keys = history
+        .lines()
+        .filter(is_discarded)
+        .filter_map(|line| line.split('"').nth(1));
+    assert_eq!(
+        Vec::from_iter(keys),
+        ["good/1", "abandoned", "real"],
         "{history}"
     );
-    assert!(!discarded.is_empty(), "{history}");
 
     // A key of an abandoned timeline comes back into the running cluster.
     let online = [

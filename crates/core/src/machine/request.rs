@@ -48,6 +48,16 @@ impl Request {
         Self::decode(entry).ok().flatten()
     }
 
+    /// The user who has made it; empty if that is unknown. The leader revokes expired leases as
+    /// root.
+    pub fn author(&self) -> &str {
+        let user = self.header.username.as_str();
+        match self.command {
+            Command::LeaseRevoke(_) if user == crate::auth::ROOT => "",
+            _ => user,
+        }
+    }
+
     /// Whether this release cannot interpret an entry, which therefore stops a replay.
     pub fn is_unknown(entry: &Entry) -> bool {
         let types = [EntryType::EntryNormal, EntryType::EntryConfChange].map(i32::from);

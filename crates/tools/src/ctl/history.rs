@@ -118,18 +118,31 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         period,
         needs_previous: values == Values::Compared,
     };
-    let coverage = source
+    let mut coverage = source
         .changes(&selection.selectors, query, None, &mut print)
         .await?;
+    // A period that was asked for lies before all that the source has.
+    let mut periods = coverage.periods.iter();
+    let is_missed = period.until.is_some()
+        && periods.all(|it| !it.has_start && it.last_revision <= it.after_revision);
+    if is_missed {
+        coverage.periods.clear();
+        let why = format!(
+            "the {} has nothing of this period; {}",
+            source.kind(),
+            source.alternative()
+        );
+        coverage.fault.get_or_insert(why);
+    }
     if is_json {
         let start = if count == 0 { "{\"changes\":[" } else { "" };
         let summary = summary(&coverage).to_string();
         writeln!(out, "{start}\n],{}", &summary[1..])?;
     }
     out.flush()?;
-    if count == 0 {
+    if count == 0 && !is_missed {
         let what = if only_deleted { "deletion" } else { "change" };
-        eprint(format_args!("There is no {what} of a {selector}."));
+        eprint(format_args!("Found no {what} of a {selector}."));
     }
     past::describe(&coverage).iter().for_each(eprint);
     if location == Location::Cluster && coverage.periods.iter().any(|it| !it.has_start) {

@@ -151,7 +151,14 @@ struct Exported {
 
 /// An element of `kvs`, which omits empty values.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Read {
+    #[serde(rename = "create_revision")]
+    _created: Option<IgnoredAny>,
+    #[serde(rename = "mod_revision")]
+    _modified: Option<IgnoredAny>,
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
     key: Base64,
     value: Option<Base64>,
     #[serde(default)]

@@ -71,15 +71,13 @@ pub(crate) fn describe(coverage: &ChangeCoverage) -> Vec<String> {
     if periods.is_empty() {
         lines.push("The source has no log of changes for this period.".to_owned());
     }
-    if let [oldest, .., newest] | [oldest @ newest] = &coverage.snapshots[..] {
+    if let Some(oldest) = coverage.snapshots.first() {
         lines.push(format!(
-            "No log follows {}, from revision {} of {} to revision {} of {}, so changes in between are not shown. \
+            "No log follows {}, the oldest with revision {} of {}, so the changes between those and a covered period are not shown. \
              `etcdutl backup list` lists the snapshots, and `etcdctl get --from` reads them.",
             counted(coverage.snapshots.len(), "snapshot"),
             oldest.revision,
             local(oldest.time),
-            newest.revision,
-            local(newest.time),
         ));
     }
     lines

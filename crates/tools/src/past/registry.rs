@@ -3,8 +3,15 @@
 use bytes::Bytes;
 
 const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions/";
-/// Resources that change all the time, and that their writers create again by themselves.
-const TRANSIENT: [&str; 4] = ["events/", "leases/", "masterleases/", "peerserverleases/"];
+/// Resources that describe the present, and that their writers create again by themselves.
+const TRANSIENT: [&str; 6] = [
+    "events/",
+    "leases/",
+    "masterleases/",
+    "peerserverleases/",
+    "ipaddresses/",
+    "ranges/",
+];
 
 /// The `--etcd-prefix` of kube-apiserver, with a slash at both ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +58,10 @@ impl Registry {
         })
     }
 
+    pub(crate) fn is_transient(&self, key: &[u8]) -> bool {
+        self.transient_prefix_len(key).is_some()
+    }
+
     /// The length of the key's prefix that names a transient resource, without its last slash.
     pub(super) fn transient_prefix_len(&self, key: &[u8]) -> Option<usize> {
         let path = key.strip_prefix(&*self.0)?;
@@ -85,13 +96,20 @@ impl<'a> ObjectPath<'a> {
         group.contains('.').then_some((group, plural))
     }
 
+    /// The path of its namespace.
+    pub(crate) fn own_namespace(&self) -> Option<String> {
+        (!self.namespace.is_empty()).then(|| format!("namespaces/{}", self.namespace))
+    }
+
+    /// The path of its definition, if it is a custom resource.
+    pub(crate) fn definition(&self) -> Option<String> {
+        let (group, plural) = self.group_and_plural()?;
+        Some(format!("{DEFINITIONS}{plural}.{group}"))
+    }
+
     /// The paths of its namespace and its definition. Kubernetes deletes it with either.
     pub(crate) fn containers(&self) -> impl Iterator<Item = String> {
-        let namespace =
-            (!self.namespace.is_empty()).then(|| format!("namespaces/{}", self.namespace));
-        let definition = self.group_and_plural();
-        let definition = definition.map(|(group, plural)| format!("{DEFINITIONS}{plural}.{group}"));
-        namespace.into_iter().chain(definition)
+        self.own_namespace().into_iter().chain(self.definition())
     }
 }
 

@@ -70,8 +70,8 @@ fn disjoint(mut selectors: Vec<Selector>) -> Vec<Selector> {
     selectors
 }
 
-/// The keys of some selectors, without Kubernetes' events and leases, unless a selector names
-/// their resource.
+/// The keys of some selectors, without Kubernetes' transient resources, unless a selector names
+/// one.
 #[derive(Clone, Debug)]
 pub(crate) struct Selection {
     /// Disjoint, and in order.
@@ -106,7 +106,7 @@ impl Selection {
         transient
             .any(|key| is_covered(&key) && !self.contains(&key))
             .then_some(
-                "Kubernetes' events and leases are left out, unless a prefix names their resource",
+                "Kubernetes' events, leases and address allocations are left out, unless a prefix names their resource",
             )
     }
 }

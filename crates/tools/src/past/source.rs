@@ -240,14 +240,18 @@ impl PastSource {
         Ok(Some(found.await.map_err(Failure::error)?.id))
     }
 
-    /// Ever earlier beginnings for a search of the latest changes; the last one is that of the
-    /// whole history. An archive is replayed, so each goes back twice as many snapshots.
-    pub(crate) fn beginnings(&self) -> Vec<Option<Moment>> {
+    /// Ever earlier beginnings for a search of the latest changes up to a revision; the last one is
+    /// that of the whole history. An archive is replayed, so each goes back twice as many
+    /// snapshots.
+    pub(crate) fn beginnings(&self, by_revision: Option<i64>) -> Vec<Option<Moment>> {
         let Self::Archive(archived) = self else {
             return vec![None];
         };
         let timelines = archived.archive.catalog.timelines.iter();
-        let mut times = Vec::from_iter(timelines.flat_map(|it| &it.snapshots).map(|it| it.time));
+        let snapshots = timelines.flat_map(|it| &it.snapshots);
+        let snapshots =
+            snapshots.filter(|it| by_revision.is_none_or(|revision| it.revision < revision));
+        let mut times = Vec::from_iter(snapshots.map(|it| it.time));
         times.sort_by_key(|time| std::cmp::Reverse(*time));
         let steps = std::iter::successors(Some(1), |step| Some(step * 2));
         let starts = steps.take_while(|step| *step < times.len());

@@ -21,7 +21,8 @@ use etcd_base::pb::{Event, EventFields, EventType, KeyValue};
 use etcd_cli::exit::Failure;
 use etcd_client::{Error, text};
 
-/// A server ignores a request for progress while the watch lags, so it is repeated.
+/// A server ignores a request for progress while the watch lags, so it is repeated, ever less
+/// often.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 /// Upstream etcd reads its whole history before the first response.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
@@ -207,7 +208,9 @@ impl Reading<'_> {
         let mut watcher = stream.watch(request).await;
         let (mut heard, mut read_revision) = (Instant::now(), self.covered.after_revision);
         while read_revision < self.covered.last_revision {
-            let Ok(response) = timeout(PROGRESS_INTERVAL, watcher.next()).await else {
+            let Ok(response) =
+                timeout(PROGRESS_INTERVAL.max(heard.elapsed() / 4), watcher.next()).await
+            else {
                 if heard.elapsed() > self.silence_max() {
                     return Err(silent());
                 }
@@ -266,6 +269,7 @@ impl Reading<'_> {
             earliest,
             latest,
             user,
+            ended_lease,
             ..
         } = known.cloned().unwrap_or_default();
         Ok(KeyChange {
@@ -275,6 +279,7 @@ impl Reading<'_> {
             previous: prev_kv.map(KeyValue::into_fields),
             time: TimeBounds { earliest, latest },
             user,
+            ended_lease: (ended_lease != 0).then_some(ended_lease),
             ..KeyChange::default()
         })
     }

@@ -151,7 +151,7 @@ fn read_member(
                     key,
                     timeline: None,
                     time,
-                    user: request.header.username.clone(),
+                    user: request.author().to_owned(),
                     operation,
                     is_discarded: false,
                 }))
@@ -279,7 +279,7 @@ impl Listing {
         }
         self.out.flush()?;
         if self.count == 0 {
-            eprint(format_args!("There is no change of a {selector}."));
+            eprint(format_args!("Found no change of a {selector}."));
         }
         // The rows have no column for it, because scripts parse them.
         for (_, first, last) in &self.discarded {

@@ -79,6 +79,14 @@ struct Proposed {
 }
 
 impl Proposed {
+    /// The lease that it ends; 0: none.
+    fn revoked(&self) -> i64 {
+        match self.intents[..] {
+            [Intent::Revoke(lease)] => lease,
+            _ => 0,
+        }
+    }
+
     fn explains(&self, sample: &SampledChange) -> bool {
         self.intents.iter().any(|intent| match (intent, sample) {
             (Intent::Put { key, value }, SampledChange::Put { key: k, value: v }) => {
@@ -251,11 +259,12 @@ impl RevisionSearch {
             return;
         }
         self.next_index += 1;
-        let Some(Request { header, command }) = request else {
+        let Some(request) = request else {
             return;
         };
+        let Request { header, command } = &request;
         let mut intents = Vec::new();
-        match &command {
+        match command {
             Command::Put(put) => intents.extend(self.put(put)),
             Command::DeleteRange(delete) => intents.extend(self.delete(delete)),
             Command::Txn(txn) => self.txn(txn, &mut intents),
@@ -273,8 +282,8 @@ impl RevisionSearch {
             intents.shrink_to_fit();
             self.items += intents.len().max(1);
             let time = header.time_milliseconds as i64;
-            let known = self.users.get(header.username.as_str()).cloned();
-            let user = known.unwrap_or_else(|| header.username.into());
+            let known = self.users.get(request.author()).cloned();
+            let user = known.unwrap_or_else(|| request.author().into());
             self.users.insert(user.clone());
             self.proposed.push(Proposed {
                 time,
@@ -378,15 +387,20 @@ impl RevisionSearch {
             revision: it.revision,
             earliest: it.earliest,
             latest: known(it.latest),
-            user: String::new(),
+            ..ChangeTime::default()
         }));
-        // A user is certain if all entries that can be the cause are in one run of that user.
-        let runs = self.proposed.chunk_by(|a, b| a.user == b.user).enumerate();
+        // A cause is certain if all entries that can be it are in one run of equal causes.
+        let runs = self
+            .proposed
+            .chunk_by(|a, b| (&a.user, a.revoked()) == (&b.user, b.revoked()))
+            .enumerate();
         let runs = Vec::from_iter(runs.flat_map(|(run, entries)| entries.iter().map(move |_| run)));
-        let matches = matches.iter().flatten().filter(|_| names_users);
+        let matches = matches.iter().flatten();
         for (change, (first, last)) in changes.iter_mut().rev().zip(matches.rev()) {
             if runs[*first] == runs[*last] {
-                change.user = self.proposed[*first].user.to_string();
+                let cause = &self.proposed[*first];
+                change.ended_lease = cause.revoked();
+                change.user.extend(names_users.then_some(&*cause.user));
             }
         }
         ChangeTimesResponse {

@@ -217,8 +217,24 @@ async fn examine(
     })
 }
 
+/// Writes a value if its key still has this `mod_revision`.
+pub(super) fn guarded_put(key: &Bytes, revision: i64, value: Vec<u8>) -> TxnRequest {
+    let put = PutRequest {
+        key: key.clone(),
+        value: value.into(),
+        ..PutRequest::default()
+    };
+    TxnRequest {
+        compare: vec![guard(key, revision)],
+        success: vec![RequestOp {
+            request: Some(Request::RequestPut(put)),
+        }],
+        failure: Vec::new(),
+    }
+}
+
 /// Holds while a key has this `mod_revision`; 0: while it is absent.
-pub(super) fn guard(key: &Bytes, revision: i64) -> Compare {
+fn guard(key: &Bytes, revision: i64) -> Compare {
     Compare {
         key: key.clone(),
         target: CompareTarget::Mod as i32,

@@ -1,9 +1,8 @@
 //! `restore`: its flags, and the plan that they ask for.
 
-use bytes::Bytes;
-
 use super::options::{self, WriteOptions};
 use super::plan::{RestorePlan, RestorePolicy};
+use super::undelete::Deletion;
 use super::{dialog, state, undelete, undo};
 use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY};
 use crate::past::{
@@ -36,10 +35,10 @@ again. `etcdctl history` lists the changes that can be undone.",
         Flag::text("prefix", "restore the keys with this prefix; may be repeated"),
         // `--key` is the global flag for the client certificate's key.
         Flag::text("exact-key", "restore this key only; may be repeated"),
-        Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events"),
+        Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events and leases"),
         Flag::text(
             "undelete",
-            "restore this key as it was before its last deletion, and a Kubernetes object with its dependents",
+            "restore this key, or this Kubernetes object with its dependents, as before its last deletion, or the last up to --revision",
         ),
         Flag::text(
             "undo",
@@ -57,6 +56,7 @@ again. `etcdctl history` lists the changes that can be undone.",
         options::EXPIRED_LEASES,
         REGISTRY,
         options::CONTROLLERS_STOPPED,
+        options::ALLOW_CLAIM,
         options::ALLOW_DUPLICATE,
         options::ALLOW_ENCRYPTION_KEY,
         options::DIFF,
@@ -72,7 +72,7 @@ again. `etcdctl history` lists the changes that can be undone.",
 enum Goal {
     State(Target, Chosen),
     Undo(Period, Chosen),
-    Undelete(Bytes),
+    Undelete(Deletion),
 }
 
 struct Chosen {
@@ -94,15 +94,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     dialog::run(invocation, &options, async |invocation, cluster| {
         let connect = async || Ok(cluster.clone());
         let source = PastSource::open(invocation, &location, Interruption::Handled, connect);
-        let accepts_earlier = invocation.flags.bool(ACCEPT_EARLIER.name);
-        plan(
-            &source.await?,
-            cluster,
-            &goal,
-            accepts_earlier,
-            &options.policy,
-        )
-        .await
+        plan(&source.await?, cluster, &goal, &options.policy).await
     })
     .await
 }
@@ -111,9 +103,14 @@ async fn plan(
     source: &PastSource,
     cluster: &Connected,
     goal: &Goal,
-    accepts_earlier: bool,
+
     policy: &RestorePolicy,
 ) -> Result<RestorePlan, Failure> {
+    let history = PastSource::Cluster(cluster.clone());
+    let sources = (
+        source,
+        (!matches!(source, PastSource::Cluster(_))).then_some(&history),
+    );
     match goal {
         Goal::State(
             target,
@@ -141,7 +138,7 @@ async fn plan(
         ) => {
             let _shown = progress::spinner("reading the changes");
             undo::plan(
-                source,
+                sources,
                 cluster,
                 (selection, namespace.as_deref()),
                 *period,
@@ -149,9 +146,9 @@ async fn plan(
             )
             .await
         }
-        Goal::Undelete(key) => {
+        Goal::Undelete(deletion) => {
             let _shown = progress::spinner("looking for the deletion");
-            undelete::plan(source, cluster, key, accepts_earlier, policy).await
+            undelete::plan(sources, cluster, deletion, policy).await
         }
     }
 }
@@ -162,6 +159,8 @@ fn goal(
     registry: &Registry,
 ) -> Result<Goal, Failure> {
     let flags = &invocation.flags;
+    let revision = i64::try_from(flags.uint(REVISION.name)).unwrap_or(0);
+    let target = past::point(flags, (REVISION.name, revision))?;
     if let Some(key) = non_empty(flags, "undelete")? {
         let others = [
             "prefix",
@@ -169,7 +168,7 @@ fn goal(
             NAMESPACE,
             "undo",
             AT.name,
-            REVISION.name,
+            ACCEPT_EARLIER.name,
             DELETE_NEWER,
         ];
         exclude(flags, "undelete", &others)?;
@@ -181,7 +180,11 @@ fn goal(
         {
             return Err(Failure::args("undelete one key at a time, or use --undo"));
         }
-        return Ok(Goal::Undelete(key.into()));
+        let (key, by_revision) = (
+            key.into(),
+            flags.is_given(REVISION.name).then_some(revision),
+        );
+        return Ok(Goal::Undelete(Deletion { key, by_revision }));
     }
     let chosen = chosen(invocation, registry)?;
     if non_empty(flags, "undo")?.is_some() {
@@ -200,8 +203,8 @@ fn goal(
         }
         return Ok(Goal::Undo(period(&flags.text("undo"))?, chosen));
     }
-    let revision = i64::try_from(flags.uint(REVISION.name)).unwrap_or(0);
-    match past::point(flags, (REVISION.name, revision))? {
+
+    match target {
         // The latest state is the one with the accident.
         Target::Latest if !matches!(location, Location::Snapshot(_)) => Err(Failure::args(
             "specify a recovery target with --at or --revision, or a period with --undo",

@@ -19,6 +19,7 @@ struct Terminal<'a> {
     options: &'a WriteOptions,
     is_json: bool,
     has_shown: Cell<bool>,
+    has_asked: Cell<bool>,
 }
 
 impl Dialog for Terminal<'_> {
@@ -31,7 +32,7 @@ impl Dialog for Terminal<'_> {
         if self.has_shown.replace(true) {
             text.insert_str(
                 0,
-                "The objects have changed before the controllers stopped.\n",
+                "The controllers are now paused, but objects have changed until then. This is the new plan.\n",
             );
         }
         if self.is_json {
@@ -50,7 +51,8 @@ impl Dialog for Terminal<'_> {
                 "nothing was written: add --yes to confirm without a terminal",
             ));
         }
-        let action = if plan.pauses_controllers {
+        let is_first = !self.has_asked.replace(true);
+        let action = if plan.pauses_controllers && is_first {
             "Pause the controllers, and write"
         } else {
             "Write"
@@ -90,6 +92,7 @@ pub(super) async fn run(
         options,
         is_json,
         has_shown: Cell::new(false),
+        has_asked: Cell::new(false),
     };
     let writing = Box::pin(carry_out(&cluster, &mut plan, options, &terminal));
     let written = interrupted.run_until_cancelled(writing).await;

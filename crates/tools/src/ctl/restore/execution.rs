@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use super::apply::{REPEAT, apply};
 use super::kubernetes::hold::{Hold, HoldError};
 use super::kubernetes::object::{is_gone, is_object};
-use super::kubernetes::{collisions, guards, order};
+use super::kubernetes::{allocations, guards, order, readability, services};
 use super::options::WriteOptions;
 use super::plan::{Difference, Planner, RestorePlan, WriteStatus};
 use super::quotas;
@@ -21,6 +21,8 @@ use etcd_client::Error;
 /// How long restarted controllers get to act before the final check. The namespace controller
 /// waits five seconds before it empties a terminating namespace.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
+/// How long the controllers are held for a second confirmation.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 const ENCRYPTED_SERVICES: &str = "Encrypted services hide their node ports and cluster IPs: afterwards, look for duplicates with kubectl";
 
 /// The user's side.
@@ -46,11 +48,9 @@ pub(super) async fn carry_out(
     };
     drop(shown);
     plan.pauses_controllers = matches!(hold, Ok(Some(_)));
-    if collisions::has_encrypted_service(plan, registry) {
-        plan.notes.push(ENCRYPTED_SERVICES.to_owned());
-    }
+
     dialog.show(plan)?;
-    refuse(objection)?;
+    refuse(plan, objection)?;
     let hold = hold.map_err(|error| nothing_written(&error))?;
     quotas::check(cluster, plan).await?;
     if options.is_dry_run || plan.writes() == 0 {
@@ -72,8 +72,11 @@ pub(super) async fn carry_out(
         let objection = examine(cluster, plan, options).await?;
         if objection.is_some() || summary(plan) != confirmed {
             dialog.show(plan)?;
-            refuse(objection)?;
-            dialog.confirm(plan).await?;
+            refuse(plan, objection)?;
+            let answer = tokio::time::timeout(ANSWER_TIME_MAX, dialog.confirm(plan)).await;
+            answer.map_err(|_| {
+                nothing_written(&"the controllers could not wait longer for an answer")
+            })??;
         }
         write(cluster, plan, options).await
     });
@@ -95,19 +98,31 @@ async fn examine(
     options: &WriteOptions,
 ) -> Result<Option<String>, Error> {
     let registry = &options.policy.registry;
+    plan.cautions.clear();
     let objections = [
-        guards::examine(cluster, plan, registry).await?,
-        collisions::duplicates(cluster, plan, registry, &options.allowed_duplicates).await?,
-        collisions::retired_keys(cluster, plan, registry, &options.allowed_keys).await?,
+        guards::examine(cluster, plan, registry, &options.allowed_claims).await?,
+        services::duplicates(cluster, plan, registry, &options.allowed_duplicates).await?,
+        readability::retired_keys(cluster, plan, registry, &options.allowed_keys).await?,
+        readability::removed_versions(cluster, plan, registry).await?,
     ];
+    if services::has_encrypted_service(plan, registry) {
+        plan.cautions.push(ENCRYPTED_SERVICES.to_owned());
+    }
     Ok(objections
         .into_iter()
         .flatten()
         .reduce(|all, next| format!("{all}.\nAlso, {next}")))
 }
 
-fn refuse(objection: Option<String>) -> Result<(), Failure> {
-    objection.map_or(Ok(()), |objection| Err(nothing_written(&objection)))
+fn refuse(plan: &RestorePlan, objection: Option<String>) -> Result<(), Failure> {
+    let Some(mut objection) = objection else {
+        return Ok(());
+    };
+    let pin = plan.pin.iter();
+    objection.extend(pin.map(|pin| {
+        format!(".\nIf you delete objects meanwhile, also add {pin} to undo this same deletion")
+    }));
+    Err(nothing_written(&objection))
 }
 
 fn nothing_written(why: &dyn std::fmt::Display) -> Failure {
@@ -137,8 +152,13 @@ async fn write(
 ) -> Result<(), Failure> {
     let (shown, total) = (progress::spinner("writing"), plan.writes());
     let progress = |done| shown.say(|| format!("writing: {done} of {total} keys"));
-    let waves = order::waves(plan, &options.policy.registry);
-    let applied = apply(cluster, plan, &waves, progress).await;
+    let registry = &options.policy.registry;
+    let waves = order::waves(plan, registry);
+    let applied =
+        match allocations::reserve(cluster, registry, &services::added(plan, registry)).await {
+            Ok(()) => apply(cluster, plan, &waves, progress).await,
+            failed => failed,
+        };
     applied.map_err(|error| failed(plan, &error, error.advice()))
 }
 

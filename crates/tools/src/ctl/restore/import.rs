@@ -7,11 +7,13 @@ use std::path::Path;
 
 use super::super::key_file::{self, KeyFile};
 use super::dialog;
+use super::kubernetes::object::is_object;
 use super::options::{self, WriteOptions};
 use super::plan::{Planner, RestorePlan, RestorePolicy, Wanted};
 use crate::past::{Pager, REGISTRY, Selection, Selector, StateOrigin, Writable, non_empty};
 use crate::progress;
 use etcd_base::go::{path_error, quote};
+use etcd_base::pb::KeyValueFields;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Command, Flag, Invocation};
 
@@ -33,6 +35,7 @@ overwritten. An interrupted import can be run again.",
         options::EXPIRED_LEASES,
         REGISTRY,
         options::CONTROLLERS_STOPPED,
+        options::ALLOW_CLAIM,
         options::ALLOW_DUPLICATE,
         options::ALLOW_ENCRYPTION_KEY,
         options::DIFF,
@@ -107,18 +110,19 @@ pub(super) async fn plan(
         revision: 0,
         time: None,
     });
-    let wanted = file
-        .pairs
-        .into_iter()
-        .map(|pair| Wanted::always(pair.key.clone(), Some(pair)));
-    let mut wanted = Vec::from_iter(wanted);
-    if let Some(prefix) = file.prefix.filter(|_| policy.deletes_newer) {
-        let selection = Selection::new(vec![Selector::prefix(prefix)], &policy.registry);
-        plan.notes.extend(
-            selection
-                .omission()
-                .map(|it| format!("Of the keys that the file lacks, {it}")),
-        );
+    let prefix = Selector::prefix(file.prefix.unwrap_or_default());
+    let selection = Selection::new(vec![prefix], &policy.registry);
+    let is_selected =
+        |pair: &KeyValueFields| selection.contains(&pair.key) || !is_object(&pair.value);
+    let (pairs, omitted): (Vec<_>, Vec<_>) = file.pairs.into_iter().partition(is_selected);
+    let omission = selection.omission().filter(|_| !omitted.is_empty());
+    plan.notes.extend(omission.map(str::to_owned));
+    let mut wanted = Vec::from_iter(
+        pairs
+            .into_iter()
+            .map(|pair| Wanted::always(pair.key.clone(), Some(pair))),
+    );
+    if policy.deletes_newer {
         let (mut current, mut missing) =
             (Pager::of_keys(cluster, &selection.selectors[0]), Vec::new());
         while let Some(pair) = current.next().await? {

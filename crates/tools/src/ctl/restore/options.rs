@@ -19,6 +19,10 @@ pub(super) const ALLOW_DUPLICATE: Flag = Flag::list(
     "allow-duplicate",
     "node ports and cluster IPs that Kubernetes services may share",
 );
+pub(super) const ALLOW_CLAIM: Flag = Flag::list(
+    "allow-claim",
+    "Kubernetes volume claims, as NAMESPACE/NAME, that may be deleted or lose their volumes",
+);
 pub(super) const ALLOW_ENCRYPTION_KEY: Flag = Flag::list(
     "allow-encryption-key",
     "names of encryption keys that kube-apiserver has, although no current object uses them",
@@ -34,6 +38,7 @@ pub(super) struct WriteOptions {
     pub(super) accepts_skipped: bool,
     pub(super) are_controllers_stopped: bool,
     pub(super) allowed_duplicates: Vec<String>,
+    pub(super) allowed_claims: Vec<String>,
     pub(super) allowed_keys: Vec<String>,
     pub(super) is_dry_run: bool,
     pub(super) is_confirmed: bool,
@@ -59,6 +64,7 @@ impl WriteOptions {
             accepts_skipped: leases == "skip",
             are_controllers_stopped: flags.bool(CONTROLLERS_STOPPED.name),
             allowed_duplicates: flags.list(ALLOW_DUPLICATE.name),
+            allowed_claims: flags.list(ALLOW_CLAIM.name),
             allowed_keys: flags.list(ALLOW_ENCRYPTION_KEY.name),
             is_dry_run: flags.bool(DRY_RUN.name),
             is_confirmed: flags.bool(YES.name),

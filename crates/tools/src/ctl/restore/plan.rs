@@ -205,6 +205,10 @@ pub(super) struct RestorePlan {
     pub(super) origin: StateOrigin,
     /// What the user should know about the selection.
     pub(super) notes: Vec<String>,
+    /// What the guards have found, without objecting to it.
+    pub(super) cautions: Vec<String>,
+    /// The flag with which a later command selects the same source.
+    pub(super) pin: Option<String>,
     /// In key order.
     pub(super) differences: Vec<Difference>,
     /// Number of keys that need no write, and are not tracked.
@@ -224,6 +228,8 @@ impl RestorePlan {
         Self {
             origin,
             notes: Vec::new(),
+            cautions: Vec::new(),
+            pin: None,
             differences: Vec::new(),
             untracked: 0,
             empty: Vec::new(),

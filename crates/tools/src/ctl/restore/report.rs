@@ -65,7 +65,7 @@ const SKIPS: [(SkipReason, &str, &str); 7] = [
     (
         SkipReason::Orphaned,
         "orphaned",
-        "to skip, because an owner is missing, or an owner, the namespace or the definition is terminating",
+        "to skip, because the owner, the namespace or the definition is missing or terminating",
     ),
     (
         SkipReason::InUse,
@@ -86,6 +86,7 @@ const SKIPS: [(SkipReason, &str, &str); 7] = [
 
 /// Under which sign and heading a key is listed.
 fn heading(difference: &Difference) -> Option<(char, &'static str)> {
+    let is_leased = difference.seen.as_ref().is_some_and(|it| it.lease != 0);
     let is_presumed = difference.wanted.precondition == Precondition::GoneAlongside;
     Some(match (difference.action, difference.is_lease_gone) {
         (RestoreAction::Create, _) if is_presumed => (
@@ -94,6 +95,10 @@ fn heading(difference: &Difference) -> Option<(char, &'static str)> {
         ),
         (RestoreAction::Create, false) => ('+', "to create"),
         (RestoreAction::Create, true) => ('+', "to create as permanent, because the lease is gone"),
+        (RestoreAction::Update, false) if difference.lease() == 0 && is_leased => (
+            '~',
+            "to update as permanent, because the source has no lease",
+        ),
         (RestoreAction::Update, false) => ('~', "to update"),
         (RestoreAction::Update, true) => ('~', "to update as permanent, because the lease is gone"),
         (RestoreAction::Delete, _) => ('-', "to delete"),
@@ -135,6 +140,9 @@ pub(super) fn difference(plan: &RestorePlan, options: &WriteOptions) -> String {
         shows_values,
     );
     let _ = writeln!(out, "{} unchanged", counted(plan.unchanged(), "key"));
+    for caution in &plan.cautions {
+        let _ = writeln!(out, "{caution}");
+    }
     if plan.writes() == 0 {
         out.push_str("Nothing to write\n");
     } else if plan.pauses_controllers {
@@ -207,8 +215,8 @@ pub(super) fn shortfall(plan: &RestorePlan, options: &WriteOptions) -> Option<St
         ),
         (
             doomed(SkipReason::Orphaned),
-            "that Kubernetes would delete again",
-            "select their owners too, at a target before the deletion began",
+            "that Kubernetes would delete again or not serve",
+            "select their owners, namespaces and definitions too, at a target before the deletion began",
         ),
     ];
     let leased = (
@@ -263,13 +271,14 @@ pub(super) fn json(plan: &RestorePlan, options: &WriteOptions) -> Result<(), Fai
     let collected = Vec::from_iter(plan.collected.iter().map(|key| STANDARD.encode(key)));
     write!(
         out,
-        r#"{{"source":"{}","revision":{},"unchanged":{},"not_in_source":{},"pauses_controllers":{},"collected":{},"keys":["#,
+        r#"{{"source":"{}","revision":{},"unchanged":{},"not_in_source":{},"pauses_controllers":{},"collected":{},"notes":{},"keys":["#,
         plan.origin.kind,
         plan.origin.revision,
         plan.unchanged(),
         json!(empty),
         plan.pauses_controllers,
         json!(collected),
+        json!(Vec::from_iter(plan.notes.iter().chain(&plan.cautions))),
     )?;
     let mut separator = "";
     for difference in &plan.differences {

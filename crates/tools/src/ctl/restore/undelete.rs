@@ -9,12 +9,16 @@ use bytes::Bytes;
 
 use super::kubernetes::cascade::{self, Cascade};
 use super::kubernetes::object::{Metadata, is_object, is_terminating};
-use super::plan::{Planner, Precondition, RestorePlan, RestorePolicy, SkipReason, Wanted};
+use super::plan::{
+    Planner, Precondition, RestoreAction, RestorePlan, RestorePolicy, SkipReason, Wanted,
+};
+use super::undo::unread_history;
 use crate::past::{
     PastSource, Registry, Selector, StateOrigin, Writable, describe_period, shown_time,
 };
 use etcd_archive::{ChangeCoverage, ChangeQuery, KeyChange, Moment, Period, Target};
 use etcd_base::go::quote;
+use etcd_base::pb::KeyValueFields;
 use etcd_cli::exit::Failure;
 
 /// After this long without a deletion, the garbage collector has finished with an owner.
@@ -22,26 +26,45 @@ const QUIET_MILLISECONDS: i64 = 10_000;
 /// How long it takes at most for all dependents of an owner.
 const CASCADE_MILLISECONDS_MAX: i64 = 3_600_000;
 
-/// `accepts_earlier`: a deletion will do although the source may lack a later one.
+/// Which deletion to undo.
+pub(super) struct Deletion {
+    pub(super) key: Bytes,
+    /// It has begun by this revision.
+    pub(super) by_revision: Option<i64>,
+}
+
+/// `recent` is the cluster's history, if the source is another one.
 pub(super) async fn plan(
-    source: &PastSource,
+    (source, recent): (&PastSource, Option<&PastSource>),
     cluster: &impl Writable,
-    key: &Bytes,
-    accepts_earlier: bool,
+    deletion: &Deletion,
     policy: &RestorePolicy,
 ) -> Result<RestorePlan, Failure> {
-    let registry = &policy.registry;
+    let (key, registry) = (&deletion.key, &policy.registry);
     let is_present = cluster.get(key).await?.is_some();
-    let first = last_deletion(source, key, registry, is_present, accepts_earlier).await?;
+    let (first, earlier) = last_deletion(source, deletion, registry, is_present).await?;
     let mut plan = RestorePlan::new(StateOrigin {
         kind: source.kind(),
         revision: first.revision - 1,
         time: None,
     });
-    let mut note = format!("The deletion began at revision {}", first.revision);
-    note.extend(shown_time(first.time).map(|time| format!(", {time}")));
-    note.extend((!first.user.is_empty()).then(|| format!(", by the user {}", quote(&first.user))));
-    plan.notes.push(note);
+    plan.pin = Some(format!("--revision={}", first.revision));
+    plan.notes
+        .push(format!("The deletion began at {}", described(&first)));
+    plan.notes.extend(earlier.map(|it| {
+        format!(
+            "An earlier one began at {}: to undo that, add --revision={}",
+            described(&it),
+            it.revision
+        )
+    }));
+    if let Some(recent) = recent.filter(|_| deletion.by_revision.is_none()) {
+        let since = Some(Moment::Revision(first.revision + 1));
+        match search(recent, key, registry, Period { since, until: None }).await {
+            Ok(found) if found.last.is_some() => return Err(ends_earlier(source, key)),
+            found => plan.notes.extend(found.err().map(unread_history)),
+        }
+    }
     let value = first
         .previous
         .as_ref()
@@ -51,7 +74,7 @@ pub(super) async fn plan(
         None => vec![Wanted::new(
             key,
             first.previous.as_ref(),
-            Precondition::Always,
+            Precondition::Left(None),
         )],
         Some(path)
             if (path.is_namespace() || path.is_definition()) && Metadata::of(value).is_none() =>
@@ -62,6 +85,14 @@ pub(super) async fn plan(
             )));
         }
         Some(_) => {
+            let previous = first
+                .previous
+                .as_ref()
+                .filter(|it| it.version > 1 && Metadata::of(value).is_none());
+            plan.notes.extend(previous.map(|it| format!(
+                "Its last version is encrypted. If that turns out to be terminating, restore the one before with --exact-key and --revision={}",
+                it.mod_revision - 1
+            )));
             let state = source.state_before(&first).await?;
             let cascade = cascade::of(&state, cluster, registry, key).await?;
             drop(state);
@@ -71,69 +102,121 @@ pub(super) async fn plan(
     Planner::new(cluster, policy, &mut plan)
         .add_all(wanted)
         .await?;
+    if plan.count(|it| it.action == RestoreAction::Skip(SkipReason::ChangedSince)) > 0 {
+        return Err(Failure::error(format!(
+            "{} has been created again, with another value: to overwrite that, use --exact-key and --revision={} in place of --undelete",
+            quote(key),
+            first.revision - 1
+        )));
+    }
     Ok(plan)
 }
 
-/// The change with which it began.
-async fn last_deletion(
+fn described(change: &KeyChange) -> String {
+    let mut text = format!("revision {}", change.revision);
+    text.extend(shown_time(change.time).map(|time| format!(", {time}")));
+    text.extend(
+        (!change.user.is_empty()).then(|| format!(", by the user {}", quote(&change.user))),
+    );
+    text.extend(
+        change
+            .ended_lease
+            .map(|lease| format!(", as lease {lease:016x} ended")),
+    );
+    text
+}
+
+fn ends_earlier(source: &PastSource, key: &Bytes) -> Failure {
+    Failure::error(format!(
+        "the {} ends before the last deletion of {}: {}",
+        source.kind(),
+        quote(key),
+        source.alternative()
+    ))
+}
+
+/// What a period shows of a key's deletions.
+#[derive(Default)]
+struct Deletions {
+    /// The changes with which the last two began.
+    last: Option<KeyChange>,
+    earlier: Option<KeyChange>,
+    /// Whether it has any part of one, and whether the key exists at its end.
+    has_part: bool,
+    is_back: bool,
+    coverage: ChangeCoverage,
+}
+
+async fn search(
     source: &PastSource,
     key: &Bytes,
     registry: &Registry,
-    is_present: bool,
-    accepts_earlier: bool,
-) -> Result<KeyChange, Failure> {
-    source.timeline_of(Target::Latest).await?;
-    let is_ending = |value: &[u8]| registry.contains(key) && is_terminating(value);
-    let (selectors, mut coverage) = ([Selector::exact(key.clone())], ChangeCoverage::default());
-    let mut has_ended = false;
-    for since in source.beginnings() {
-        let (mut first, mut is_back) = (None, false);
-        let mut note = |change: KeyChange| {
-            if change.is_discarded {
-                return Ok(());
+    period: Period,
+) -> Result<Deletions, Failure> {
+    let is_alive = |pair: &Option<KeyValueFields>| {
+        pair.as_ref()
+            .is_some_and(|it| !(registry.contains(key) && is_terminating(&it.value)))
+    };
+    let mut found = Deletions::default();
+    let mut note = |change: KeyChange| {
+        if !change.is_discarded {
+            found.is_back = is_alive(&change.pair);
+            found.has_part |= !found.is_back;
+            if !found.is_back && is_alive(&change.previous) {
+                found.earlier = found.last.replace(change);
             }
-            is_back = change.pair.as_ref().is_some_and(|it| !is_ending(&it.value));
-            has_ended |= !is_back;
-            if !is_back
-                && change
-                    .previous
-                    .as_ref()
-                    .is_some_and(|it| !is_ending(&it.value))
-            {
-                first = Some(change);
-            }
-            Ok(())
-        };
-        let query = ChangeQuery {
-            selects: &|it| it == key,
-            period: Period { since, until: None },
-            needs_previous: true,
-        };
-        coverage = source.changes(&selectors, query, None, &mut note).await?;
-        if is_back && !is_present && !accepts_earlier {
-            return Err(Failure::error(format!(
-                "the {} ends before the last deletion of {}: {}",
-                source.kind(),
-                quote(key),
-                source.alternative()
-            )));
         }
-        let Some(first) = first else { continue };
-        let mut periods = coverage.periods.iter();
+        Ok(())
+    };
+    let query = ChangeQuery {
+        selects: &|it| it == key,
+        period,
+        needs_previous: true,
+    };
+    let selectors = [Selector::exact(key.clone())];
+    found.coverage = source.changes(&selectors, query, None, &mut note).await?;
+    Ok(found)
+}
+
+/// The change with which it began and, if the search has met one, that of the deletion before.
+async fn last_deletion(
+    source: &PastSource,
+    deletion: &Deletion,
+    registry: &Registry,
+    is_present: bool,
+) -> Result<(KeyChange, Option<KeyChange>), Failure> {
+    source.timeline_of(Target::Latest).await?;
+    let (key, until) = (&deletion.key, deletion.by_revision.map(Moment::Revision));
+    let mut found = Deletions::default();
+    for since in source.beginnings(deletion.by_revision) {
+        found = search(source, key, registry, Period { since, until }).await?;
+        if found.is_back && !is_present && deletion.by_revision.is_none() {
+            return Err(ends_earlier(source, key));
+        }
+        let Some(first) = found.last.take() else {
+            continue;
+        };
+        let mut periods = found.coverage.periods.iter();
         let own =
             periods.rfind(|it| it.timeline == first.timeline && it.after_revision < first.revision);
-        let doubt = coverage
-            .fault
-            .unwrap_or("the archive has a gap after it".to_owned());
-        return match own.is_none_or(|it| !it.has_end).then_some(doubt) {
-            Some(doubt) if !accepts_earlier => Err(Failure::error(format!(
-                "{} was deleted at revision {}, but perhaps again later, because {doubt}: add --accept-earlier to undo that deletion",
-                quote(key),
-                first.revision
-            ))),
-            _ => Ok(first),
-        };
+        if own.is_some_and(|it| it.has_end) {
+            return Ok((first, found.earlier));
+        }
+        return Err(Failure::error(format!(
+            "{} was deleted at revision {revision}, but perhaps again later, because {}: add --revision={revision} to undo that deletion",
+            quote(key),
+            found
+                .coverage
+                .fault
+                .unwrap_or(format!("the {} lacks later changes", source.kind())),
+            revision = first.revision,
+        )));
     }
+    let Deletions {
+        coverage,
+        has_part: has_ended,
+        ..
+    } = found;
     let periods = Vec::from_iter(coverage.periods.iter().map(describe_period));
     let what = if has_ended {
         "only the end of the deletion"

@@ -20,9 +20,10 @@ use etcd_archive::{
 };
 use etcd_cli::exit::Failure;
 
+/// `recent` is the cluster's history, if the source is another one.
 /// `namespace` narrows the selection to that Kubernetes namespace, and what it owned elsewhere.
 pub(super) async fn plan(
-    source: &PastSource,
+    (source, recent): (&PastSource, Option<&PastSource>),
     cluster: &impl Writable,
     (selection, namespace): (&Selection, Option<&str>),
     period: Period,
@@ -102,16 +103,25 @@ pub(super) async fn plan(
             .filter(|it| it.version == 1 && !change.is_discarded);
         if let Some((created, wanted)) = created.zip(touched.get_mut(&change.key))
             // An earlier attempt of this undo, whose work Kubernetes may have deleted again.
-            && wanted.pair.as_ref().is_none_or(|it| it.value != created.value)
+            && !(registry.contains(&change.key) && wanted.pair.as_ref().is_some_and(|it| it.value == created.value))
         {
             wanted.precondition = Precondition::Never(SkipReason::ChangedSince);
         }
         Ok(())
     };
+    let mut notes = vec![format!(
+        "This undoes the changes of revisions {first} to {last}"
+    )];
     if !deleted.is_empty() {
         source
             .changes(&selection.selectors, later, timeline, &mut spare)
             .await?;
+    }
+    if let Some(recent) = recent.filter(|_| !deleted.is_empty()) {
+        let read = recent
+            .changes(&selection.selectors, later, None, &mut spare)
+            .await;
+        notes.extend(read.err().map(unread_history));
     }
 
     let mut plan = RestorePlan::new(StateOrigin {
@@ -119,13 +129,17 @@ pub(super) async fn plan(
         revision: first - 1,
         time: None,
     });
-    plan.notes.push(format!(
-        "This undoes the changes of revisions {first} to {last}"
-    ));
+    plan.notes = notes;
     plan.notes.extend(selection.omission().map(str::to_owned));
     let planner = Planner::new(cluster, policy, &mut plan);
     planner.add_all(touched.into_values().collect()).await?;
     Ok(plan)
+}
+
+/// The note for a plan that could not be checked against the cluster's own history.
+pub(super) fn unread_history(failure: Failure) -> String {
+    let why = failure.message.unwrap_or_default();
+    format!("Changes after the end of the source are unknown: {why}")
 }
 
 /// Fails unless the source has every change of the period.

@@ -12,13 +12,13 @@ etcdctl defrag: data-dir
 etcdctl export: at revision from timeline identity allow-unencrypted snapshot
 etcdctl get: tree decode at from timeline identity allow-unencrypted
 etcdctl history: prefix since until deleted diff keys-only from timeline identity allow-unencrypted snapshot kubernetes-prefix
-etcdctl import: delete-missing prefix expired-leases kubernetes-prefix controllers-stopped allow-duplicate allow-encryption-key diff dry-run yes
+etcdctl import: delete-missing prefix expired-leases kubernetes-prefix controllers-stopped allow-claim allow-duplicate allow-encryption-key diff dry-run yes
 etcdctl member add: promote force
 etcdctl member ok-to-stop: wait
 etcdctl member replace: peer-urls force drop-v2-keys
 etcdctl quota set: bytes history-bytes keys
 etcdctl restore: prefix exact-key kubernetes-namespace undelete undo at revision from timeline accept-earlier identity allow-unencrypted snapshot delete-newer \
-    expired-leases kubernetes-prefix controllers-stopped allow-duplicate allow-encryption-key diff dry-run yes
+    expired-leases kubernetes-prefix controllers-stopped allow-claim allow-duplicate allow-encryption-key diff dry-run yes
 etcdctl snapshot archive: window keep-hourly keep-daily keep-weekly once compress identity recipients allow-unencrypted identity-source wal-dir metrics
 etcdctl snapshot report: snapshot-age forget archiver recovery-key-unverified location encrypted
 etcdctl snapshot restore: data-dir wal-dir initial-cluster initial-cluster-token initial-advertise-peer-urls name skip-hash-check \

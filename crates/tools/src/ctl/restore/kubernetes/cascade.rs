@@ -18,8 +18,8 @@ pub(in crate::ctl::restore) struct Cascade {
     pub(in crate::ctl::restore) certain: Vec<Wanted>,
     /// Missing objects that hide their owners, each followed by its own dependents.
     pub(in crate::ctl::restore) possible: Vec<Vec<Wanted>>,
-    /// Whether such an object is likely to be a dependent. Operators own secrets, and the built-in
-    /// controllers do not.
+    /// Whether such an object is likely to be a dependent. Secrets belong to custom resources and
+    /// service accounts, but not to other built-in objects.
     pub(in crate::ctl::restore) owns_encrypted: bool,
 }
 
@@ -36,6 +36,7 @@ pub(in crate::ctl::restore) async fn of(
     let owns_encrypted = visited.iter().map(|at| &graph.nodes[*at]).any(|node| {
         path(&node.key).is_some_and(|path| match path.group_and_plural() {
             Some((group, _)) if !is_built_in(group) => true,
+            _ if path.resource == "serviceaccounts/" => true,
             _ => node.metadata.is_none() && path.resource != "secrets/",
         })
     });

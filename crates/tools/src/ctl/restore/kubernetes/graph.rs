@@ -9,6 +9,10 @@ use crate::past::{ObjectPath, Pager, Readable, Registry, Selector};
 use etcd_base::pb::KeyValueFields;
 use etcd_client::Error;
 
+/// Every cluster has it.
+pub(super) const SYSTEM_NAMESPACE: &str = "namespaces/kube-system";
+const API_SERVICES: &str = "apiregistration.k8s.io/apiservices/";
+
 /// An object without its value.
 #[derive(Clone, Debug)]
 pub(in crate::ctl::restore) struct Node {
@@ -39,7 +43,7 @@ impl Node {
 }
 
 /// The prefixes, each of one resource in one namespace, and the cluster-scoped keys that have the
-/// selected objects. Events are left out: they expire, and own nothing.
+/// selected objects. Transient resources are left out.
 pub(super) async fn selectors(
     keys: &impl Readable,
     registry: &Registry,
@@ -49,7 +53,7 @@ pub(super) async fn selectors(
     let mut selectors = Vec::<Selector>::new();
     while let Some(KeyValueFields { key, .. }) = pager.next().await? {
         let path = registry.path(&key);
-        let Some(path) = path.filter(|it| it.resource != "events/" && selects(it)) else {
+        let Some(path) = path.filter(|it| !registry.is_transient(&key) && selects(it)) else {
             continue;
         };
         if !selectors.last().is_some_and(|last| last.contains(&key)) {
@@ -85,10 +89,12 @@ pub(in crate::ctl::restore) struct Graph {
     pub(in crate::ctl::restore) nodes: Vec<Node>,
     /// What each object owns.
     pub(super) owned: Vec<Vec<usize>>,
-    /// The objects of each namespace and definition.
+    /// The objects of each namespace and definition, and the endpoints of each service.
     pub(super) contents: Vec<Vec<usize>>,
     /// How many owners of each object exist. `None`: it has none, or one that is stored elsewhere.
     owners: Vec<Option<usize>>,
+    /// The API groups that extension servers store, without definitions.
+    extensions: HashSet<String>,
 }
 
 impl Graph {
@@ -96,7 +102,7 @@ impl Graph {
         nodes.sort_by(|a, b| a.key.cmp(&b.key));
         let paths = Vec::from_iter(nodes.iter().map(|node| registry.path(&node.key)));
         let (mut by_uid, mut opaque_by_name) = (HashMap::new(), HashMap::<_, Vec<_>>::new());
-        let mut groups = HashSet::new();
+        let (mut groups, mut served) = (HashSet::new(), HashSet::new());
         for (at, (node, path)) in nodes.iter().zip(&paths).enumerate() {
             let Some(path) = path else { continue };
             match &node.metadata {
@@ -106,9 +112,9 @@ impl Graph {
                     .or_default()
                     .push((at, path)),
             }
-            if path.is_definition() {
-                groups.extend(path.name.split_once('.').map(|(_, group)| group));
-            }
+            let group = path.name.split_once('.').map(|(_, group)| group);
+            groups.extend(group.filter(|_| path.is_definition()));
+            served.extend(group.filter(|_| path.resource == API_SERVICES));
         }
         let (mut owned, mut contents) = (vec![vec![]; nodes.len()], vec![vec![]; nodes.len()]);
         let mut owners = Vec::new();
@@ -135,22 +141,52 @@ impl Graph {
                 }
             }
             owners.push(existing);
-            for container in path.iter().flat_map(ObjectPath::containers) {
+            let service = path.filter(|it| it.resource == "services/endpoints/");
+            let service = service.map(|it| format!("services/specs/{}/{}", it.namespace, it.name));
+            for container in path.iter().flat_map(ObjectPath::containers).chain(service) {
                 if let Some(container) = position(&nodes, &registry.key(&container)) {
                     contents[container].push(at);
                 }
             }
         }
+        let extensions = served
+            .difference(&groups)
+            .map(|it| (*it).to_owned())
+            .collect();
         Self {
             nodes,
             owned,
             contents,
             owners,
+            extensions,
         }
     }
 
     pub(in crate::ctl::restore) fn position(&self, key: &[u8]) -> Option<usize> {
         position(&self.nodes, key)
+    }
+
+    /// The keys of an object's namespace and definition, as far as they are absent. Objects that
+    /// are imported into an empty etcd need neither.
+    pub(super) fn missing_containers(
+        &self,
+        registry: &Registry,
+        key: &[u8],
+    ) -> impl Iterator<Item = Bytes> {
+        let is_cluster = self.position(&registry.key(SYSTEM_NAMESPACE)).is_some();
+        let path = registry.path(key).filter(|_| is_cluster);
+        let is_custom = |path: &ObjectPath<'_>| {
+            let group = path.group_and_plural().map(|(group, _)| group);
+            group.is_some_and(|group| !is_built_in(group) && !self.extensions.contains(group))
+        };
+        let definition = path.filter(is_custom).and_then(|it| it.definition());
+        let needed = path
+            .and_then(|it| it.own_namespace())
+            .into_iter()
+            .chain(definition);
+        needed
+            .map(|path| registry.key(&path))
+            .filter(|key| self.position(key).is_none())
     }
 
     /// What an object owns or contains.

@@ -5,11 +5,12 @@ use std::collections::{BTreeSet, HashSet};
 use bytes::Bytes;
 
 use super::super::plan::{Difference, RestoreAction, RestorePlan, SkipReason};
-use super::graph::{self, Graph, Node, is_built_in};
+use super::graph::{self, Graph, Node, SYSTEM_NAMESPACE};
 use super::hold::lease_key;
-use super::object::{Metadata, is_gone, is_object, is_same, is_terminating};
-use crate::past::{ObjectPath, Readable, Registry};
-use etcd_base::go::quote;
+use super::object::{is_gone, is_object, is_terminating};
+use super::volumes::{self, changes_owners, manages_claims, removes};
+use crate::past::{Readable, Registry};
+use etcd_base::go::escape_controls;
 use etcd_client::{Error, text};
 use etcd_platform::diagnostic::shell_word;
 
@@ -28,11 +29,13 @@ fn brings_back(put: &Difference) -> bool {
 }
 
 /// Takes out of the plan what Kubernetes would delete again, and notes what else it would delete.
-/// Returns why the plan must not be written at all.
+/// Returns why the plan must not be written at all. `allowed`: the claims that the user has given
+/// up.
 pub(in crate::ctl::restore) async fn examine(
     cluster: &impl Readable,
     plan: &mut RestorePlan,
     registry: &Registry,
+    allowed: &[String],
 ) -> Result<Option<String>, Error> {
     if let Some(prefix) = other_prefix(cluster, plan, registry).await? {
         return Ok(Some(format!(
@@ -53,74 +56,47 @@ pub(in crate::ctl::restore) async fn examine(
             object.action = RestoreAction::Skip(SkipReason::Terminating);
         }
     }
-    let Some(namespaces) = affected(plan, registry) else {
-        return Ok(None);
-    };
-    let is_everywhere = namespaces.contains("");
-    let live = graph::read(cluster, registry, (!is_everywhere).then_some(&namespaces));
-    let live = Graph::new(registry, live.await?);
-    let (result, is_doomed) = loop {
-        let result = Graph::new(registry, overlay(&live, plan, registry));
-        let is_doomed = result.doomed();
-        if !skip_doomed(plan, registry, &result, &is_doomed) {
-            break (result, is_doomed);
-        }
-    };
-    let overwritten = plan
-        .differences
-        .iter()
-        .filter(|it| it.is_write() && it.seen.is_some());
-    let overwritten = overwritten.filter_map(|it| registry.path(it.key()));
-    let rolled_back = overwritten
-        .filter(manages_claims)
-        .map(|path| path.namespace);
-    let rolled_back = HashSet::<&str>::from_iter(rolled_back);
-    let (mut collected, mut endangered) = (Vec::new(), Vec::new());
-    for (node, was_doomed) in live.nodes.iter().zip(live.doomed()) {
-        let Some(path) = registry.path(&node.key).filter(|_| !was_doomed) else {
-            continue;
-        };
-        let is_collected = result.position(&node.key).is_some_and(|at| is_doomed[at]);
-        collected.extend(is_collected.then(|| node.key.clone()));
-        if path.resource != "persistentvolumeclaims/" {
-            continue;
-        }
-        let planned = plan.find(&node.key);
-        let is_newer = match planned.map(|it| it.action) {
-            Some(RestoreAction::Unchanged | RestoreAction::Update) => false,
-            _ => node.create_revision > plan.origin.revision,
-        };
-        if is_collected
-            || planned.is_some_and(removes)
-            || is_newer && rolled_back.contains(path.namespace)
-        {
-            endangered.push(quote(format!("{}/{}", path.namespace, path.name)));
-        }
+    let mut endangered = BTreeSet::new();
+    if let Some(namespaces) = affected(plan, registry) {
+        let is_everywhere = namespaces.contains("");
+        let live = graph::read(cluster, registry, (!is_everywhere).then_some(&namespaces));
+        let live = Graph::new(registry, live.await?);
+        foresee(&live, plan, registry);
+        endangered = volumes::endangered_by_owners(&live, plan, registry);
     }
-    plan.collected = collected;
-    Ok((!endangered.is_empty()).then(|| format!(
-        "Kubernetes could delete the volumes of these claims, which are newer than the target or would lose their owners: {}. \
-         Select only objects that own no claims. To discard the claims instead, set the reclaim policy of their volumes to Retain, \
-         and delete them and their owners with kubectl first",
-        endangered.join(", ")
+    endangered.extend(volumes::endangered_by_volumes(cluster, plan, registry).await?);
+    endangered.retain(|claim| !allowed.contains(claim));
+    let lost = volumes::lost(cluster, plan, registry).await?;
+    plan.cautions.extend((!lost.is_empty()).then(|| {
+        let names = escape_controls(lost.join(", ").as_bytes()).into_owned();
+        format!("The volumes of these claims no longer exist, so the claims will be Lost: {names}")
+    }));
+    let names = Vec::from_iter(endangered).join(",");
+    let names = escape_controls(names.as_bytes());
+    Ok((!names.is_empty()).then(|| format!(
+        "the claims {names} could lose their volumes with all data, because the plan changes these claims, their owners or their volumes. \
+         Select fewer objects. Or set the reclaim policy of the volumes to Retain, and add --allow-claim={}",
+        shell_word(&names)
     )))
 }
 
-/// Whether a write takes an existing object away, by deleting or replacing it.
-fn removes(write: &Difference) -> bool {
-    match (&write.wanted.pair, &write.seen) {
-        (Some(pair), Some(seen)) => write.is_write() && !is_same(pair, seen),
-        _ => write.action == RestoreAction::Delete,
+fn foresee(live: &Graph, plan: &mut RestorePlan, registry: &Registry) {
+    loop {
+        let result = Graph::new(registry, overlay(live, plan, registry));
+        let is_doomed = result.doomed();
+        if skip_doomed(plan, registry, (live, &result), &is_doomed) {
+            continue;
+        }
+        let safe = live
+            .nodes
+            .iter()
+            .zip(live.doomed())
+            .filter(|(_, was_doomed)| !was_doomed);
+        let collected =
+            safe.filter(|(node, _)| result.position(&node.key).is_some_and(|at| is_doomed[at]));
+        plan.collected = collected.map(|(node, _)| node.key.clone()).collect();
+        return;
     }
-}
-
-/// Whether an earlier version of the object, such as one with fewer replicas, can make its
-/// controller delete claims.
-fn manages_claims(path: &ObjectPath<'_>) -> bool {
-    path.resource == "statefulsets/"
-        || path
-            .group_and_plural()
-            .is_some_and(|(group, _)| !is_built_in(group))
 }
 
 /// The namespaces in which the plan changes who owns whom; the empty name stands for all. `None`:
@@ -132,14 +108,16 @@ fn affected(plan: &RestorePlan, registry: &Registry) -> Option<BTreeSet<String>>
         let Some(path) = registry.path(write.key()) else {
             continue;
         };
-        let owners = |value| Metadata::of(value).map(|it| it.owner_references);
+
         let is_contained = write.action == RestoreAction::Update
             && !brings_back(write)
             && !manages_claims(&path)
-            && seen.and_then(owners) == owners(&value);
+            && !changes_owners(write);
         if !is_contained && (is_object(&value) || seen.is_some_and(is_object)) {
             let namespaces = namespaces.get_or_insert_default();
-            if !path.namespace.is_empty() || removes(write) {
+            // What a cluster-scoped object owns can be anywhere.
+            let reaches_far = removes(write) || changes_owners(write) || manages_claims(&path);
+            if !path.namespace.is_empty() || reaches_far && write.seen.is_some() {
                 namespaces.insert(path.namespace.to_owned());
             }
         }
@@ -171,7 +149,7 @@ fn overlay(live: &Graph, plan: &RestorePlan, registry: &Registry) -> Vec<Node> {
 fn skip_doomed(
     plan: &mut RestorePlan,
     registry: &Registry,
-    result: &Graph,
+    (live, result): (&Graph, &Graph),
     is_doomed: &[bool],
 ) -> bool {
     let lasting = result
@@ -184,7 +162,13 @@ fn skip_doomed(
     let in_use = HashSet::<Bytes>::from_iter(containers.map(|it| registry.key(&it)));
     let before = plan.writes();
     for write in &mut plan.differences {
-        if write.is_put() && result.position(write.key()).is_some_and(|at| is_doomed[at]) {
+        let is_homeless = || {
+            let mut missing = result.missing_containers(registry, write.key());
+            missing.any(|key| live.position(&key).is_none())
+        };
+        if write.is_put()
+            && (result.position(write.key()).is_some_and(|at| is_doomed[at]) || is_homeless())
+        {
             write.action = RestoreAction::Skip(SkipReason::Orphaned);
         } else if write.action == RestoreAction::Delete && in_use.contains(write.key()) {
             write.action = RestoreAction::Skip(SkipReason::InUse);
@@ -216,7 +200,7 @@ async fn other_prefix(
     }
     for prefix in prefixes {
         match cluster
-            .get(&Registry::new(prefix).key("namespaces/kube-system"))
+            .get(&Registry::new(prefix).key(SYSTEM_NAMESPACE))
             .await
         {
             Ok(Some(found)) if is_object(&found.value) => return Ok(Some(prefix.to_owned())),

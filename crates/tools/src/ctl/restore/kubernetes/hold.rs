@@ -11,11 +11,11 @@ use jiff::Timestamp;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
-use super::super::apply::guard;
+use super::super::apply::guarded_put;
 use super::object::{Envelope, PROTOBUF};
 use crate::past::{Registry, Writable, is_transient};
-use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+
+use etcd_base::pb::etcdserverpb::TxnRequest;
 use etcd_client::{Error, text};
 
 /// The beginning of the name under which a command holds the Lease.
@@ -227,18 +227,8 @@ impl<'a, C: Writable> Hold<'a, C> {
         }
         (spec.holder, spec.seconds, spec.renewed) = (Some(holder.to_owned()), Some(seconds), now);
         lease.envelope.object = lease.object.encode_to_vec();
-        let put = PutRequest {
-            key: self.key.clone(),
-            value: [PROTOBUF, &lease.envelope.encode_to_vec()].concat().into(),
-            ..PutRequest::default()
-        };
-        TxnRequest {
-            compare: vec![guard(&self.key, lease.revision)],
-            success: vec![RequestOp {
-                request: Some(Request::RequestPut(put)),
-            }],
-            failure: Vec::new(),
-        }
+        let value = [PROTOBUF, &lease.envelope.encode_to_vec()].concat();
+        guarded_put(&self.key, lease.revision, value)
     }
 
     /// Fails if the Lease has had another holder since it was taken: nobody else writes this name.

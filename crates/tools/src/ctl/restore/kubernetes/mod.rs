@@ -8,11 +8,14 @@
 //! * Operators keep running, and create what they miss. So dependents are written first.
 //! * Nothing is written that Kubernetes would delete at once, or that endangers a volume.
 
+pub(super) mod allocations;
 pub(super) mod cascade;
-pub(super) mod collisions;
 pub(super) mod graph;
 pub(super) mod guards;
 pub(super) mod hold;
 pub(super) mod namespace;
 pub(super) mod object;
 pub(super) mod order;
+pub(super) mod readability;
+pub(super) mod services;
+mod volumes;

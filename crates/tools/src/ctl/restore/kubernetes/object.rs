@@ -3,6 +3,8 @@
 //! Deliberately absent: CBOR, which is behind a feature gate. It is handled like an encrypted
 //! value.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -37,6 +39,9 @@ pub(in crate::ctl::restore) struct Metadata {
     deletion_timestamp: Option<Present>,
     #[prost(message, repeated, tag = "13")]
     pub(super) owner_references: Vec<OwnerReference>,
+    /// Empty, once it is read.
+    #[prost(btree_map = "string, string", tag = "12")]
+    annotations: BTreeMap<String, String>,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]
@@ -75,7 +80,21 @@ pub(super) fn decode<T: Message + Default + DeserializeOwned>(value: &[u8]) -> O
 impl Metadata {
     /// `None`: the value is opaque. Of a value that is no object, the metadata is empty.
     pub(in crate::ctl::restore) fn of(value: &[u8]) -> Option<Self> {
-        Some(decode::<Object>(value)?.metadata.unwrap_or_default())
+        let mut metadata = decode::<Object>(value)?.metadata.unwrap_or_default();
+        // The secret with a token is deleted with its service account, like a dependent.
+        let mut annotations = std::mem::take(&mut metadata.annotations);
+        let mut account =
+            |field| annotations.remove(&format!("kubernetes.io/service-account.{field}"));
+        if let Some((name, uid)) = account("name").zip(account("uid")) {
+            let (kind, api_version) = ("ServiceAccount".to_owned(), "v1".to_owned());
+            metadata.owner_references.push(OwnerReference {
+                kind,
+                api_version,
+                name,
+                uid,
+            });
+        }
+        Some(metadata)
     }
 
     pub(super) fn is_terminating(&self) -> bool {

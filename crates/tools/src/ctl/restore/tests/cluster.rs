@@ -15,6 +15,7 @@ use super::super::execution::{Dialog, carry_out};
 use super::super::options::WriteOptions;
 use super::super::plan::{RestorePlan, RestorePolicy};
 use super::super::report::{difference, shortfall};
+use super::super::undelete::Deletion;
 use crate::past::{PastSource, Readable, Registry, Writable};
 use etcd_base::pb::etcdserverpb::{
     PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -214,6 +215,13 @@ impl Writable for RefCell<Model> {
     }
 }
 
+pub(super) fn last_deletion(key: &Bytes) -> Deletion {
+    Deletion {
+        key: key.clone(),
+        by_revision: None,
+    }
+}
+
 pub(super) fn options() -> WriteOptions {
     WriteOptions {
         policy: RestorePolicy {
@@ -225,6 +233,7 @@ pub(super) fn options() -> WriteOptions {
         accepts_skipped: false,
         are_controllers_stopped: false,
         allowed_duplicates: Vec::new(),
+        allowed_claims: Vec::new(),
         allowed_keys: Vec::new(),
         is_dry_run: false,
         is_confirmed: true,
@@ -295,7 +304,9 @@ pub(super) async fn run(
     let model = &mut *cluster.borrow_mut();
     model.delayed.clear();
     let mut writes = std::mem::take(&mut model.overwritten);
-    writes.retain(|(key, ..)| !key.ends_with(b"/kube-controller-manager"));
+    writes.retain(|(key, ..)| {
+        !key.ends_with(b"/kube-controller-manager") && !key.starts_with(b"/registry/ranges/")
+    });
     for (key, before, now) in &writes {
         assert_eq!(user.confirmed.borrow().get(key), Some(before), "{key:?}");
         let is_alone = writes.iter().filter(|it| it.2 == *now).count() == 1;

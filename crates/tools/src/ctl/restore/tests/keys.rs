@@ -10,7 +10,7 @@ use rand::RngExt;
 use super::super::options::WriteOptions;
 use super::super::plan::{RestoreAction, RestorePlan, SkipReason, WriteStatus};
 use super::super::{import, state, undelete, undo};
-use super::cluster::{Keys, Model, for_seeds, keys_at, options, run};
+use super::cluster::{Keys, Model, for_seeds, keys_at, last_deletion, options, run};
 use crate::ctl::{export, key_file};
 use crate::past::{Selection, Selector};
 use etcd_archive::{Moment, Period, Target};
@@ -54,7 +54,7 @@ async fn plan(
         Goal::Undo(first, last) => {
             let [since, until] = [first, last].map(|it| Some(Moment::Revision(*it)));
             undo::plan(
-                &source,
+                (&source, None),
                 cluster,
                 (&selection, None),
                 Period { since, until },
@@ -62,7 +62,9 @@ async fn plan(
             )
             .await
         }
-        Goal::Undelete(key) => undelete::plan(&source, cluster, key, false, policy).await,
+        Goal::Undelete(key) => {
+            undelete::plan((&source, None), cluster, &last_deletion(key), policy).await
+        }
     }
 }
 
@@ -83,21 +85,16 @@ fn wanted(goal: &Goal, states: &[Keys], deletes: bool) -> BTreeMap<Bytes, Option
         }
         Goal::Undo(first, last) => {
             let (before, left) = (at(first - 1).get(key), at(*last).get(key));
-            let later = states[*last as usize..].iter().map(|it| it.get(key));
-            // The return of the earlier value may be an earlier attempt.
-            let is_attempt = |pair: Option<&KeyValueFields>| {
-                pair.is_none_or(|it| {
-                    it.version > 1 || before.is_some_and(|before| before.value == it.value)
-                })
-            };
-            let is_untouched = states.last().unwrap().get(key) == left
-                && (left.is_some() || later.clone().all(is_attempt));
+            let is_untouched = states[*last as usize..]
+                .iter()
+                .all(|it| it.get(key) == left);
             (is_selected(key) && is_untouched && content(before) != content(left)).then_some(before)
         }
         Goal::Undelete(deleted) => {
             let mut steps = states.windows(2).filter(|_| key == deleted);
             let last = steps.rfind(|it| it[0].contains_key(key) && !it[1].contains_key(key));
             last.map(|it| it[0].get(key))
+                .filter(|_| !states.last().unwrap().contains_key(key))
         }
     };
     keys.iter()
@@ -136,13 +133,15 @@ async fn simulate(seed: u64) -> Vec<String> {
             Ok(mut plan) => (run(&cluster, &mut plan, &options).await, plan),
             Err(failure) => {
                 let message = failure.message.unwrap();
-                let is_empty = message.contains("nothing to") || message.contains("has no");
+                let is_empty = message.contains("nothing to")
+                    || message.contains("has no")
+                    || message.contains("created again");
                 assert!(
                     is_empty || attempt == 0 && message.contains("ends before"),
                     "{message}"
                 );
                 assert!(
-                    !is_empty || wanted.values().all(Option::is_none),
+                    !is_empty || !is_alone && attempt == 0 || wanted.values().all(Option::is_none),
                     "{message}"
                 );
                 break;
@@ -221,7 +220,7 @@ fn a_command_overwrites_only_what_it_showed_and_converges_when_repeated() {
         "State Keep",
         "Undo Skip(ChangedSince)",
         "Undelete Create",
-        "Undelete Update",
+        "Undelete Skip(LeaseGone)",
     ];
     for expected in common
         .as_flattened()

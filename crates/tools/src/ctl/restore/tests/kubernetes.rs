@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::super::options::WriteOptions;
 use super::super::plan::RestorePlan;
 use super::super::{import, state, undelete, undo};
-use super::cluster::{Model, for_seeds, options, run};
+use super::cluster::{Model, for_seeds, last_deletion, options, run};
 use super::objects::{DEFINITION, message, protobuf};
 use crate::ctl::{export, key_file};
 use crate::past::{Selection, Selector};
@@ -258,12 +258,19 @@ async fn plan(
     let [since, until] = [before + 1, after].map(|it| Some(Moment::Revision(it)));
     let period = Period { since, until };
     match way {
-        "undelete" => undelete::plan(&source, cluster, key, false, policy).await,
+        "undelete" => undelete::plan((&source, None), cluster, &last_deletion(key), policy).await,
         "prefix" => state::plan(&past, past.origin(), cluster, &selection, policy).await,
         "namespace" => state::plan_namespace(&past, past.origin(), cluster, "a", policy).await,
-        "undo" => undo::plan(&source, cluster, (&selection, None), period, policy).await,
+        "undo" => undo::plan((&source, None), cluster, (&selection, None), period, policy).await,
         "undo namespace" => {
-            undo::plan(&source, cluster, (&selection, Some("a")), period, policy).await
+            undo::plan(
+                (&source, None),
+                cluster,
+                (&selection, Some("a")),
+                period,
+                policy,
+            )
+            .await
         }
         _ => {
             let mut file = Vec::new();

@@ -7,13 +7,13 @@ use serde_json::json;
 
 use super::super::options::WriteOptions;
 use super::super::{state, undelete, undo};
-use super::cluster::{Model, Ran, options, run};
+use super::cluster::{Model, Ran, last_deletion, options, run};
 use crate::past::{Selection, Selector};
 use etcd_archive::{Moment, Period, Target};
 
 pub(super) const DEFINITION: &str =
     "apiextensions.k8s.io/customresourcedefinitions/widgets.example.org";
-const CLAIM: &str = "persistentvolumeclaims/a/data";
+const CLAIM: &str = "persistentvolumeclaims/a/data-db-1";
 
 /// A protobuf message of fields with a length.
 pub(super) fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
@@ -99,7 +99,7 @@ impl Stopped {
         let [since, until] = [first, last].map(|it| Some(Moment::Revision(it)));
         let period = Period { since, until };
         let plan = undo::plan(
-            &source,
+            (&source, None),
             &self.cluster,
             (&selection, None),
             period,
@@ -114,7 +114,13 @@ impl Stopped {
             self.cluster.borrow().source(),
             format!("/registry/{path}").into(),
         );
-        let plan = undelete::plan(&source, &self.cluster, &key, false, &self.options.policy).await;
+        let plan = undelete::plan(
+            (&source, None),
+            &self.cluster,
+            &last_deletion(&key),
+            &self.options.policy,
+        )
+        .await;
         run(&self.cluster, &mut plan.unwrap(), &self.options).await
     }
 }
@@ -190,7 +196,7 @@ async fn nothing_is_written_that_kubernetes_would_delete_again() {
     assert_refused(&it.restore("", ending).await, "2 keys already terminating");
     assert_refused(
         &it.restore("statefulsets/", healthy).await,
-        "select their owners too",
+        "select their owners",
     );
     assert_refused(&it.restore("pods/", healthy).await, "already terminating");
     assert_written(
@@ -207,8 +213,11 @@ async fn a_plan_that_endangers_a_volume_claim_is_refused() {
     it.put("configmaps/a/b", object("1", None, 2));
     it.put("statefulsets/a/db", object("2", None, 2));
     let scaled = it.put(CLAIM, object("3", None, 0));
-    assert_refused(&it.restore("statefulsets/", before).await, "\"a/data\"");
-    assert_refused(&it.undo(scaled, scaled).await, "\"a/data\"");
+    assert_refused(
+        &it.restore("statefulsets/", before).await,
+        "--allow-claim=a/data-db-1",
+    );
+    assert_refused(&it.undo(scaled, scaled).await, "--allow-claim=a/data-db-1");
     assert_written(
         &it.restore("configmaps/", before).await,
         &["configmaps/a/b"],
@@ -217,9 +226,178 @@ async fn a_plan_that_endangers_a_volume_claim_is_refused() {
     // An older claim, which a newer owner has adopted.
     let created = it.put("clusterroles/new", object("4", None, 0));
     it.put(CLAIM, object("3", Some("4"), 0));
-    assert_refused(&it.undo(created, created).await, "\"a/data\"");
+    assert_refused(
+        &it.undo(created, created).await,
+        "--allow-claim=a/data-db-1",
+    );
     it.put(CLAIM, object("5", None, 0));
-    assert_refused(&it.restore(CLAIM, scaled).await, "\"a/data\"");
+    assert_refused(
+        &it.restore(CLAIM, scaled).await,
+        "--allow-claim=a/data-db-1",
+    );
+    it.options.allowed_claims = vec!["a/data-db-1".to_owned()];
+    assert_written(&it.restore(CLAIM, scaled).await, &[CLAIM]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_claims_below_a_changed_owner_are_endangered() {
+    let it = Stopped::new();
+    it.put("example.org/widgets/a/db", object("1", None, 1));
+    it.put("statefulsets/a/db", object("2", Some("1"), 0));
+    let before = it.put("example.org/widgets/a/alone", object("3", None, 1));
+    it.put("example.org/widgets/a/alone", object("3", None, 2));
+    it.put("example.org/widgets/a/db", object("1", None, 2));
+    it.put(CLAIM, object("4", None, 0));
+    assert_written(
+        &it.restore("example.org/widgets/a/alone", before).await,
+        &["example.org/widgets/a/alone"],
+    );
+    assert_refused(&it.restore("example.org/", before).await, "--allow-claim");
+
+    // The owner was created again. Either order of the writes orphans the claim for a while.
+    let before = it.put(CLAIM, object("4", Some("2"), 0));
+    it.put("statefulsets/a/db", object("5", Some("1"), 0));
+    it.put(CLAIM, object("4", Some("5"), 0));
+    assert_refused(&it.restore("", before).await, "--allow-claim");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_stays_with_its_claim_and_a_claim_without_one_is_named() {
+    let volume = |name: &[u8], uid: &[u8], policy: &[u8]| {
+        let claim = message(&[(2, b"a"), (3, name), (4, uid)]);
+        protobuf(
+            &message(&[(5, b"v")]),
+            &message(&[(4, &claim), (5, policy)]),
+        )
+    };
+    let claim = |uid: &[u8]| protobuf(&message(&[(5, uid)]), &message(&[(3, b"v")]));
+    let it = Stopped::new();
+    it.put("persistentvolumeclaims/a/x", claim(b"1"));
+    let before = it.put("persistentvolumes/v", volume(b"x", b"1", b"Delete"));
+    it.delete(&["persistentvolumeclaims/a/x"]);
+    it.put("persistentvolumeclaims/a/y", claim(b"2"));
+    it.put("persistentvolumes/v", volume(b"y", b"2", b"Retain"));
+    assert_refused(
+        &it.restore("persistentvolumes/", before).await,
+        "--allow-claim=a/x,a/y",
+    );
+    it.delete(&["persistentvolumeclaims/a/y", "persistentvolumes/v"]);
+    let ran = it.restore("persistentvolumeclaims/", before).await;
+    assert!(ran.shown.contains("will be Lost: a/x"), "{}", ran.shown);
+    assert_written(&it.restore("", before).await, &["persistentvolumes/v"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_written_that_the_api_server_cannot_read_or_serve() {
+    let defined = |version: &str| {
+        json!({"metadata": {"uid": "1"}, "spec": {"versions": [{"name": version}]}}).to_string()
+    };
+    let widget = |version: &str| {
+        json!({"apiVersion": format!("example.org/{version}"), "metadata": {"uid": "2"}})
+            .to_string()
+    };
+    let it = Stopped::new();
+    it.put("namespaces/kube-system", object("3", None, 0));
+    it.put("namespaces/a", object("4", None, 0));
+    it.put("secrets/a/plain", object("5", None, 0));
+    it.put(DEFINITION, defined("v1"));
+    let before = it.put("example.org/widgets/a/b", widget("v1"));
+    it.put(DEFINITION, defined("v2"));
+    it.put("example.org/widgets/a/b", widget("v2"));
+    assert_refused(
+        &it.restore("example.org/", before).await,
+        "the version \"v1\"",
+    );
+    assert_refused(&it.restore(DEFINITION, before).await, "the version \"v2\"");
+    it.delete(&["secrets/a/plain"]);
+    it.put("secrets/a/new", "k8s:enc:aesgcm:v1:one:x");
+    assert_refused(
+        &it.restore("secrets/", before).await,
+        "--allow-encryption-key=identity",
+    );
+    it.delete(&["secrets/a/new", "example.org/widgets/a/b", DEFINITION]);
+    assert_refused(
+        &it.restore("example.org/", before).await,
+        "namespaces and definitions too",
+    );
+    it.delete(&["namespaces/a"]);
+    assert_refused(
+        &it.restore("secrets/", before).await,
+        "namespaces and definitions too",
+    );
+    assert_eq!(it.restore("", before).await.written.len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_returns_with_its_endpoints_and_its_port_and_an_account_with_its_token() {
+    let ports = |bits: &[u8]| {
+        [
+            b"k8s\0",
+            &message(&[(2, &message(&[(2, b"30070-32767"), (3, bits)]))])[..],
+        ]
+        .concat()
+    };
+    let token = json!({"kubernetes.io/service-account.name": "robot", "kubernetes.io/service-account.uid": "3"});
+    let it = Stopped::new();
+    it.put("ranges/servicenodeports", ports(&[1]));
+    it.put(
+        "services/specs/a/web",
+        r#"{"metadata":{"uid":"1"},"spec":{"ports":[{"nodePort":30080}]}}"#,
+    );
+    it.put("services/endpoints/a/web", object("2", None, 0));
+    it.put("serviceaccounts/a/robot", object("3", None, 0));
+    it.put(
+        "secrets/a/token",
+        json!({"metadata": {"uid": "4", "annotations": token}}).to_string(),
+    );
+    it.delete(&[
+        "services/specs/a/web",
+        "services/endpoints/a/web",
+        "serviceaccounts/a/robot",
+        "secrets/a/token",
+    ]);
+    assert_written(
+        &it.undelete("services/specs/a/web").await,
+        &["services/endpoints/a/web", "services/specs/a/web"],
+    );
+    let keys = it.cluster.borrow().keys();
+    assert_eq!(
+        keys[&b"/registry/ranges/servicenodeports"[..]].value,
+        ports(&[4, 1])
+    );
+    assert_written(
+        &it.undelete("serviceaccounts/a/robot").await,
+        &["secrets/a/token", "serviceaccounts/a/robot"],
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_undeletion_names_its_deletion_for_the_next_attempt() {
+    let it = Stopped::new();
+    it.put(CLAIM, object("1", None, 0));
+    let first = it.delete(&[CLAIM]);
+    it.put(CLAIM, object("2", None, 0));
+    let pin = format!("add --revision={first}");
+    assert_refused(&it.undelete(CLAIM).await, &pin);
+    it.delete(&[CLAIM]);
+    let (source, key) = (
+        it.cluster.borrow().source(),
+        format!("/registry/{CLAIM}").into(),
+    );
+    for (by_revision, uid) in [(None, "2"), (Some(first), "1")] {
+        let deletion = undelete::Deletion {
+            by_revision,
+            ..last_deletion(&key)
+        };
+        let plan = undelete::plan((&source, None), &it.cluster, &deletion, &it.options.policy)
+            .await
+            .unwrap();
+        assert_eq!(plan.differences[0].value(), object(uid, None, 0));
+        assert_eq!(
+            plan.notes.iter().any(|note| note.contains(&pin)),
+            by_revision.is_none()
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,4 @@
-//! Finds what kube-apiserver would have refused to write: a node port or a cluster IP that another
-//! service has, and a value whose encryption key may be retired.
+//! Finds the node ports and cluster IPs that a plan would give to two services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +7,7 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::super::plan::{Difference, RestorePlan};
-use super::object::{EncryptionKey, decode};
+use super::object::decode;
 use crate::past::{Pager, Readable, Registry, Selector};
 use etcd_base::go::{escape_controls, quote};
 use etcd_client::Error;
@@ -58,6 +57,20 @@ fn addresses(value: &[u8]) -> BTreeSet<String> {
         .collect()
 }
 
+/// The ports and addresses that the plan gives to a service which lacks them.
+pub(in crate::ctl::restore) fn added(plan: &RestorePlan, registry: &Registry) -> BTreeSet<String> {
+    let services = registry.key(SERVICES);
+    let puts = plan
+        .differences
+        .iter()
+        .filter(|it| it.is_put() && it.key().starts_with(&services));
+    let added = puts.flat_map(|put| {
+        let before = put.seen.as_ref().map(|it| addresses(&it.value));
+        &addresses(&put.value()) - &before.unwrap_or_default()
+    });
+    added.collect()
+}
+
 /// Why the plan's services must not be written. `allowed`: the ports and addresses that the user
 /// has confirmed.
 pub(in crate::ctl::restore) async fn duplicates(
@@ -71,15 +84,9 @@ pub(in crate::ctl::restore) async fn duplicates(
         .differences
         .iter()
         .filter(|it| it.is_put() && services.contains(it.key()));
-    let (mut holders, mut added) = (BTreeMap::<String, Vec<Bytes>>::new(), BTreeSet::new());
+    let (mut holders, added) = (BTreeMap::<String, Vec<Bytes>>::new(), added(plan, registry));
     for put in puts {
-        let before = put
-            .seen
-            .as_ref()
-            .map(|it| addresses(&it.value))
-            .unwrap_or_default();
         for address in addresses(&put.value()) {
-            added.extend((!before.contains(&address)).then(|| address.clone()));
             holders.entry(address).or_default().push(put.key().clone());
         }
     }
@@ -122,45 +129,4 @@ pub(in crate::ctl::restore) fn has_encrypted_service(
     let services = registry.key(SERVICES);
     let mut puts = plan.differences.iter().filter(|it| it.is_put());
     puts.any(|it| it.key().starts_with(&services) && decode::<Service>(&it.value()).is_none())
-}
-
-/// Why the plan's encrypted values must not be written. `allowed`: the names of the keys that the
-/// user has confirmed.
-pub(in crate::ctl::restore) async fn retired_keys(
-    cluster: &impl Readable,
-    plan: &RestorePlan,
-    registry: &Registry,
-    allowed: &[String],
-) -> Result<Option<String>, Error> {
-    let (mut unused, mut resources) = (BTreeSet::new(), BTreeSet::new());
-    for put in plan.differences.iter().filter(|it| it.is_put()) {
-        let Some((key, path)) = EncryptionKey::of(&put.value()).zip(registry.path(put.key()))
-        else {
-            continue;
-        };
-        let current = put
-            .seen
-            .as_ref()
-            .and_then(|it| EncryptionKey::of(&it.value));
-        if current.as_ref() != Some(&key) && !allowed.iter().any(|it| it.as_bytes() == key.name) {
-            unused.insert(key);
-            resources.insert(path.resource);
-        }
-    }
-    // The same resources most likely have the same keys.
-    for resource in resources.into_iter().chain([""]) {
-        let mut current = Pager::new(cluster, &Selector::prefix(registry.key(resource)));
-        while !unused.is_empty()
-            && let Some(object) = current.next().await?
-        {
-            EncryptionKey::of(&object.value).map(|key| unused.remove(&key));
-        }
-    }
-    let names = BTreeSet::from_iter(unused.iter().map(|key| escape_controls(&key.name)));
-    let names = Vec::from_iter(names).join(",");
-    Ok((!unused.is_empty()).then(|| format!(
-        "no current object is encrypted with the key {names}. An API server that lacks it fails to list these objects, and does not \
-         start. Make sure that every EncryptionConfiguration has it, and add --allow-encryption-key={}",
-        shell_word(&names)
-    )))
 }
