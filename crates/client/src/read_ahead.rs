@@ -7,11 +7,12 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Generous, because a consumer that falls further behind may lose its place.
-const READ_AHEAD_BYTES_MAX: usize = 1 << 30;
+pub(crate) const READ_AHEAD_BYTES_MAX: usize = 1 << 30;
 
 pub struct Sender<T> {
     items: mpsc::UnboundedSender<(T, OwnedSemaphorePermit)>,
     room: Arc<Semaphore>,
+    capacity_bytes: usize,
 }
 
 pub struct Receiver<T> {
@@ -20,18 +21,26 @@ pub struct Receiver<T> {
 }
 
 pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
-    let room = Arc::new(Semaphore::new(capacity_bytes()));
+    bounded(READ_AHEAD_BYTES_MAX)
+}
+
+pub(crate) fn bounded<T>(bytes_max: usize) -> (Sender<T>, Receiver<T>) {
+    // A semaphore cannot count that far on 32-bit hosts.
+    let capacity_bytes = bytes_max.min(Semaphore::MAX_PERMITS);
+    let room = Arc::new(Semaphore::new(capacity_bytes));
     let (items, receiver) = mpsc::unbounded_channel();
     let receiver = Receiver {
         items: receiver,
         room: room.clone(),
     };
-    (Sender { items, room }, receiver)
-}
-
-/// A semaphore cannot count that far on 32-bit hosts.
-fn capacity_bytes() -> usize {
-    READ_AHEAD_BYTES_MAX.min(Semaphore::MAX_PERMITS)
+    (
+        Sender {
+            items,
+            room,
+            capacity_bytes,
+        },
+        receiver,
+    )
 }
 
 impl<T> Sender<T> {
@@ -39,7 +48,7 @@ impl<T> Sender<T> {
     /// closed.
     pub async fn send(&self, item: T, heap_bytes: usize) {
         let bytes = heap_bytes.saturating_add(size_of::<(T, OwnedSemaphorePermit)>());
-        let bytes = bytes.min(capacity_bytes()) as u32;
+        let bytes = bytes.min(self.capacity_bytes) as u32;
         if let Ok(permit) = self.room.clone().acquire_many_owned(bytes).await {
             let _ = self.items.send((item, permit));
         }
@@ -88,15 +97,15 @@ mod tests {
                     assert_eq!(receiver.recv().now_or_never(), expected, "seed {seed}");
                     continue;
                 }
-                let heap_bytes = (2 * capacity_bytes()) >> random.random_range(0..8);
+                let heap_bytes = (2 * sender.capacity_bytes) >> random.random_range(0..8);
                 let bytes = heap_bytes + size_of::<(u32, OwnedSemaphorePermit)>();
                 let held = model.iter().map(|(_, bytes)| *bytes).sum::<usize>();
-                let fits = held == 0 || held + bytes <= capacity_bytes();
+                let fits = held == 0 || held + bytes <= sender.capacity_bytes;
                 let sent = sender.send(item, heap_bytes).now_or_never();
                 assert_eq!(sent.is_some(), fits, "seed {seed}");
                 model.extend(fits.then_some((item, bytes)));
                 waits += u32::from(!fits);
-                oversized += u32::from(fits && bytes > capacity_bytes());
+                oversized += u32::from(fits && bytes > sender.capacity_bytes);
             }
         }
         assert!(waits > 0 && oversized > 0, "{waits}, {oversized}");

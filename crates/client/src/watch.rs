@@ -106,7 +106,13 @@ impl Client {
 impl WatchStream {
     /// Starts a watch. A start revision of 0 means from now on.
     pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watcher {
-        let (sender, responses) = read_ahead::channel();
+        self.watch_within(request, read_ahead::READ_AHEAD_BYTES_MAX)
+            .await
+    }
+
+    /// Like [`Self::watch`], but reads at most `bytes_max` ahead of its consumer.
+    pub async fn watch_within(&self, request: pb::WatchCreateRequest, bytes_max: usize) -> Watcher {
+        let (sender, responses) = read_ahead::bounded(bytes_max);
         let watcher = Watcher {
             responses,
             stream: self.clone(),

@@ -24,6 +24,8 @@ use etcd_client::{Error, text};
 /// A server ignores a request for progress while the watch lags, so it is repeated, ever less
 /// often.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
+/// A server sends its history faster than it is printed.
+const READ_AHEAD_BYTES: usize = 4 << 20;
 /// Upstream etcd reads its whole history before the first response.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
 
@@ -205,7 +207,7 @@ impl Reading<'_> {
     async fn watch(&mut self, sink: ChangeSink<'_>) -> Result<(), Failure> {
         let stream = self.cluster.client.watch_stream(false);
         let request = self.request(self.covered.after_revision + 1);
-        let mut watcher = stream.watch(request).await;
+        let mut watcher = stream.watch_within(request, READ_AHEAD_BYTES).await;
         let (mut heard, mut read_revision) = (Instant::now(), self.covered.after_revision);
         while read_revision < self.covered.last_revision {
             let Ok(response) =

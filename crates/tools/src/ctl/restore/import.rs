@@ -9,13 +9,15 @@ use super::super::key_file::{self, KeyFile};
 use super::dialog;
 use super::kubernetes::object::is_object;
 use super::options::{self, WriteOptions};
-use super::plan::{Planner, RestorePlan, RestorePolicy, Wanted};
+use super::plan::{Planner, Precondition, RestorePlan, RestorePolicy, Wanted};
 use crate::past::{Pager, REGISTRY, Selection, Selector, StateOrigin, Writable, non_empty};
 use crate::progress;
 use etcd_base::go::{path_error, quote};
 use etcd_base::pb::KeyValueFields;
+use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Error, text};
 
 const DELETE: &str = "delete-missing";
 
@@ -117,27 +119,43 @@ pub(super) async fn plan(
     let (pairs, omitted): (Vec<_>, Vec<_>) = file.pairs.into_iter().partition(is_selected);
     let omission = selection.omission().filter(|_| !omitted.is_empty());
     plan.notes.extend(omission.map(str::to_owned));
-    let mut wanted = Vec::from_iter(
-        pairs
-            .into_iter()
-            .map(|pair| Wanted::always(pair.key.clone(), Some(pair))),
+    let wanted = pairs
+        .into_iter()
+        .map(|pair| Wanted::always(pair.key.clone(), Some(pair)));
+    let (mut planner, range) = (
+        Planner::new(cluster, policy, &mut plan),
+        &selection.selectors[0],
     );
-    if policy.deletes_newer {
-        let (mut current, mut missing) =
-            (Pager::of_keys(cluster, &selection.selectors[0]), Vec::new());
-        while let Some(pair) = current.next().await? {
-            if selection.contains(&pair.key)
-                && wanted
-                    .binary_search_by_key(&&pair.key, |it| &it.key)
-                    .is_err()
-            {
-                missing.push(Wanted::always(pair.key, None));
-            }
-        }
-        wanted.extend(missing);
+    if !policy.deletes_newer && !is_dense(cluster, range, wanted.len()).await? {
+        planner.add_all(wanted.collect()).await?;
+        return Ok(plan);
     }
-    Planner::new(cluster, policy, &mut plan)
-        .add_all(wanted)
-        .await?;
+    let (mut wanted, mut current) = (wanted.peekable(), Pager::new(cluster, range));
+    while let Some(seen) = current.next().await? {
+        while let Some(absent) = wanted.next_if(|it| it.key < seen.key) {
+            planner.add(absent, None).await?;
+        }
+        let is_deleted = policy.deletes_newer && selection.contains(&seen.key);
+        let missing = || is_deleted.then(|| Wanted::new(&seen.key, None, Precondition::Always));
+        if let Some(wanted) = wanted.next_if(|it| it.key == seen.key).or_else(missing) {
+            planner.add(wanted, Some(seen)).await?;
+        }
+    }
+    for absent in wanted {
+        planner.add(absent, None).await?;
+    }
     Ok(plan)
+}
+
+/// Whether reading a range in pages is permitted, and cheaper than reading some keys one by one.
+async fn is_dense(cluster: &impl Writable, range: &Selector, keys: usize) -> Result<bool, Error> {
+    let request = RangeRequest {
+        count_only: true,
+        ..range.request()
+    };
+    match cluster.range(request).await {
+        Ok(response) => Ok(response.count <= 2 * keys as i64),
+        Err(error) if error.is(text::PERMISSION_DENIED) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
