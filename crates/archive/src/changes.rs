@@ -17,7 +17,7 @@ use super::log_file::ArchivedEntry;
 use super::name::{SnapshotName, TimelineId};
 use super::period::{Moment, Period};
 use super::reader::{LogReadResult, read};
-use super::recovery::Archive;
+use super::recovery::{Archive, Replayed};
 use super::recovery_error::{RecoveryError, RecoveryFailure};
 use super::replay::Replay;
 use super::selection::RecoveryOptions;
@@ -97,9 +97,18 @@ impl From<RecoveryFailure> for ChangesError {
     }
 }
 
-impl Replay {
+/// A state that tells what each entry has changed.
+pub trait ListsChanges: Replayed {
     /// Applies the next entry, and returns its changes of the selected keys.
-    pub fn changes_of(
+    fn changes_of(
+        &mut self,
+        archived: ArchivedEntry,
+        query: &ChangeQuery<'_>,
+    ) -> Result<Vec<KeyChange>, BoxError>;
+}
+
+impl ListsChanges for Replay {
+    fn changes_of(
         &mut self,
         archived: ArchivedEntry,
         query: &ChangeQuery<'_>,
@@ -155,7 +164,7 @@ impl Archive {
     }
 
     /// Passes the changes in these timelines to the sink. Needs the directory for itself.
-    pub async fn changes(
+    pub async fn changes<S: ListsChanges>(
         &self,
         timelines: &[&Timeline],
         query: ChangeQuery<'_>,
@@ -178,7 +187,7 @@ impl Archive {
         for (at, timeline) in timelines.iter().enumerate() {
             let mut later = timelines[at + 1..].iter();
             walk.may_recur = later.any(|it| it.begins() <= timeline.ends());
-            walk.timeline(timeline).await?;
+            walk.timeline::<S>(timeline).await?;
         }
         Ok(walk.coverage)
     }
@@ -241,7 +250,7 @@ impl Walk<'_, '_> {
         self.coverage.fault.get_or_insert_with(|| fault.to_string());
     }
 
-    async fn timeline(&mut self, timeline: &Timeline) -> Result<(), ChangesError> {
+    async fn timeline<S: ListsChanges>(&mut self, timeline: &Timeline) -> Result<(), ChangesError> {
         let (period, id) = (self.query.period, timeline.id);
         if let Some(Moment::Time(since)) = period.since
             && timeline.ends() < Some(at_millisecond(since - 1000))
@@ -297,7 +306,7 @@ impl Walk<'_, '_> {
                 self.note(format_args!("timeline {id} lacks entry {next}"));
             }
             tried_keys = Some(snapshot.keys);
-            match self.archive.load::<Replay>(snapshot, self.scratch).await {
+            match self.archive.load::<S>(snapshot, self.scratch).await {
                 Ok(state) => {
                     if self.replay(timeline, snapshot, state?).await? {
                         return Ok(());
@@ -355,7 +364,7 @@ impl Walk<'_, '_> {
         &mut self,
         timeline: &Timeline,
         snapshot: &SnapshotName,
-        mut state: Replay,
+        mut state: impl ListsChanges,
     ) -> Result<bool, ChangesError> {
         let pieces = read(self.archive.storage.clone(), timeline.clone(), snapshot);
         let pieces = pieces.map_err(RecoveryFailure::Reader)?;
@@ -378,7 +387,7 @@ impl Walk<'_, '_> {
             revisions.enter(&log);
             for archived in log.entries {
                 let (index, time) = (archived.entry.index, archived.shown_time());
-                let next = state.revision() + 1;
+                let next = state.position().1 + 1;
                 if archived.is_change() {
                     has_begun |= !period.begins_after(next, time);
                     covered.has_end |= period.ends_before(next, time);
@@ -390,7 +399,7 @@ impl Walk<'_, '_> {
                     break 'files;
                 }
                 if archived.is_unknown() {
-                    let revision = state.revision();
+                    let revision = state.position().1;
                     fault = Some(RecoveryFailure::UnknownEntry { index, revision }.to_string());
                     break 'files;
                 }
@@ -402,10 +411,10 @@ impl Walk<'_, '_> {
                 let changes = if is_new && has_begun && !self.listed.contains(&id) {
                     state.changes_of(archived, &self.query)
                 } else {
-                    state.apply(archived).map(|_| Vec::new())
+                    state.advance(archived).map(|()| Vec::new())
                 };
                 let changes = changes.map_err(RecoveryFailure::State)?;
-                if let Err(mismatch) = revisions.compare(index, state.revision()) {
+                if let Err(mismatch) = revisions.compare(index, state.position().1) {
                     self.note(mismatch);
                     break 'files;
                 }
@@ -421,7 +430,7 @@ impl Walk<'_, '_> {
                 }
                 if is_new {
                     self.read_index = index;
-                    covered.last_revision = state.revision();
+                    covered.last_revision = state.position().1;
                     covered.to = covered.to.max(Some(at_millisecond(time.latest)));
                 }
             }

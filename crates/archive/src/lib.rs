@@ -67,7 +67,7 @@ pub use archiver::{
 };
 pub use catalog::{Catalog, MixedEncryption, NewPlaintext};
 pub use changes::{
-    ChangeCoverage, ChangeQuery, ChangeSink, ChangesError, CoveredPeriod, KeyChange,
+    ChangeCoverage, ChangeQuery, ChangeSink, ChangesError, CoveredPeriod, KeyChange, ListsChanges,
 };
 pub use clock::{TimeBounds, at_millisecond, local};
 pub use compression::{DecompressionError, decompress_file, is_compressed};

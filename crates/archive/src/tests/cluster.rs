@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::upstream::{ModelUpstream, UpstreamHost};
 use crate::{ArchivedEntry, Downloaded, Entries, MemberError, Replayed, Source, UpstreamMember};
+use crate::{ChangeQuery, KeyChange, ListsChanges};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, Origin, ReportRequest};
 use etcd_base::pb::etcdserverpb::{
     InternalAuthenticateRequest, PutRequest, RequestHeader, ResponseHeader,
@@ -115,6 +116,24 @@ impl Replayed for Model {
             revision: self.revision,
             legacy_hash: None,
         })
+    }
+}
+
+impl ListsChanges for Model {
+    /// The key of a change is the content of the state after it.
+    fn changes_of(
+        &mut self,
+        archived: ArchivedEntry,
+        _: &ChangeQuery<'_>,
+    ) -> Result<Vec<KeyChange>, BoxError> {
+        let before = self.revision;
+        self.advance(archived)?;
+        let change = KeyChange {
+            revision: self.revision,
+            key: self.content.to_string().into(),
+            ..KeyChange::default()
+        };
+        Ok(Vec::from_iter((self.revision > before).then_some(change)))
     }
 }
 

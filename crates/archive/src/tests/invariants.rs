@@ -11,7 +11,8 @@ use super::memory::{Files, Memory, StoreFault, sizes};
 use crate::clock::TOLERANCE_MILLISECONDS;
 use crate::recovery_error::RecoveryError;
 use crate::{
-    Archive, Catalog, Keyring, Name, Recovered, RecoveryOptions, Target, TimelineId, at_millisecond,
+    Archive, Catalog, ChangeQuery, KeyChange, Keyring, Moment, Name, Period, Recovered,
+    RecoveryOptions, Target, Timeline, TimelineId, at_millisecond,
 };
 
 /// Shows that the checks have something to check.
@@ -22,6 +23,8 @@ pub(super) struct Counts {
     /// Rejections that need no replay.
     pub(super) foreseen: u64,
     pub(super) offered: u64,
+    /// Periods whose changes were listed in full.
+    pub(super) listed: u64,
     pub(super) pruned: u64,
     pub(super) healthy: u64,
     pub(super) timelines: u64,
@@ -36,6 +39,7 @@ impl Counts {
         self.rejected += other.rejected;
         self.foreseen += other.foreseen;
         self.offered += other.offered;
+        self.listed += other.listed;
         self.pruned += other.pruned;
         self.healthy += other.healthy;
         self.timelines += other.timelines;
@@ -105,6 +109,66 @@ pub(super) fn check_exact(
         "{wanted:?} gives {state:?} of {periods:?} from {}",
         found.snapshot
     );
+}
+
+/// A list has exactly the changes of the periods that it says it covers, and without damage, those
+/// are all that the files have. Returns whether it covers its whole period.
+pub(super) async fn check_changes(
+    lives: &[Life],
+    (archive, timeline): (&Archive, &Timeline),
+    (first, last): (i64, i64),
+    is_intact: bool,
+    scratch: &Path,
+) -> bool {
+    let [since, until] = [first, last].map(|it| Some(Moment::Revision(it)));
+    let query = ChangeQuery {
+        selects: &|_| true,
+        period: Period { since, until },
+        needs_previous: false,
+    };
+    let (mut changes, timelines) = (Vec::new(), [timeline]);
+    let mut sink = |change: KeyChange| Ok(changes.push(change));
+    let coverage = archive
+        .changes::<Model>(&timelines, query, scratch, &mut sink)
+        .await
+        .unwrap();
+    let covered = coverage
+        .periods
+        .iter()
+        .flat_map(|it| it.after_revision + 1..=it.last_revision);
+    let covered = BTreeSet::from_iter(covered.filter(|it| (first..=last).contains(it)));
+    let listed = Vec::from_iter(changes.iter().map(|it| it.revision));
+    assert_eq!(
+        listed,
+        Vec::from_iter(covered.clone()),
+        "{first}..{last} {coverage:?}"
+    );
+    let states = lives.iter().flat_map(|life| &life.log).map(|it| it.state);
+    let states =
+        BTreeSet::from_iter(states.map(|it| (it.revision, it.content.to_string().into_bytes())));
+    assert!(
+        changes
+            .iter()
+            .all(|it| states.contains(&(it.revision, it.key.to_vec())))
+    );
+    let is_whole = coverage.periods.iter().any(|it| it.has_start && it.has_end);
+    assert!(
+        !is_whole || listed == Vec::from_iter(first.max(2)..=last),
+        "{first}..{last} {coverage:?}"
+    );
+    for window in timeline.windows().iter().filter(|_| is_intact) {
+        let mut logs = timeline
+            .logs
+            .iter()
+            .filter(|it| it.last_index == window.last_index);
+        let end = logs.find_map(|it| it.proof).map_or(0, |it| it.revision);
+        let mut logged = first.max(window.first.revision + 1)..=last.min(end);
+        assert!(
+            logged.all(|it| covered.contains(&it)),
+            "{first}..{last} {window:?} {coverage:?}"
+        );
+    }
+    is_whole
 }
 
 /// Errors of the store fail a restore, or make no difference.

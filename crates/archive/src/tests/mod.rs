@@ -106,7 +106,8 @@ fn life_cycle(is_encrypted: bool) {
     }
     println!("{totals:?}");
     assert!(failed.is_empty(), "replay with ARCHIVE_SEED: {failed:?}");
-    let has_checked = totals.restored > 0 && totals.offered > 0 && totals.healthy > 0;
+    let has_checked =
+        totals.restored > 0 && totals.offered > 0 && totals.listed > 0 && totals.healthy > 0;
     let has_checked =
         has_checked && (totals.missing_keys > 0 && totals.rotations > 0) == is_encrypted;
     assert!(

@@ -278,9 +278,9 @@ impl PastSource {
                 if timelines.iter().all(|it| it.snapshots.is_empty()) {
                     return Err(Failure::error("the archive has no usable snapshot"));
                 }
-                let listed = it
-                    .archive
-                    .changes(&timelines, query, it.scratch.path(), sink);
+                let listed =
+                    it.archive
+                        .changes::<Replay>(&timelines, query, it.scratch.path(), sink);
                 return Box::pin(listed).await.map_err(|error| match error {
                     ChangesError::Sink(error) => error.into(),
                     ChangesError::Archive(error) => Failure::error(error),

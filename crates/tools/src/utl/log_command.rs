@@ -20,8 +20,8 @@ use crate::past::{self, Interruption, PastSource, Selector};
 use crate::print::{Display, Format, Printable, eprint};
 use crate::recovery_flags;
 use etcd_archive::{
-    ArchivedEntry, ChangeCoverage, ChangeQuery, KeyChange, Period, Replay, TimeBounds, TimelineId,
-    at_millisecond, local,
+    ArchivedEntry, ChangeCoverage, ChangeQuery, KeyChange, ListsChanges, Period, Replay,
+    TimeBounds, TimelineId, at_millisecond, local,
 };
 use etcd_base::go::escape_controls;
 use etcd_cli::exit::Failure;

@@ -79,6 +79,23 @@ impl World {
                 self.counts.missing_keys += u64::from(is_missing.await);
             }
         }
+        for timeline in &archive.catalog.timelines {
+            // Without a random number, which would change the histories of all seeds.
+            let highest = timeline.highest_revision();
+            let lowest = timeline.snapshots.first().map_or(1, |it| it.revision);
+            let first = lowest + self.clock.now() % (highest - lowest + 1).max(1);
+            for period in [(1, i64::MAX), (first, first + 3)] {
+                let is_intact = !self.has_flipped_bit;
+                let listed = invariants::check_changes(
+                    &lives,
+                    (&archive, timeline),
+                    period,
+                    is_intact,
+                    &scratch,
+                );
+                self.counts.listed += u64::from(Box::pin(listed).await);
+            }
+        }
         if self.keys.is_encrypted() {
             invariants::check_encrypted(&files, !self.has_flipped_bit);
             for process in &self.processes {
