@@ -104,6 +104,31 @@ fn a_follower_lists_changes_with_their_times_values_and_users() {
 }
 
 #[test]
+fn an_undo_by_times_spares_a_key_that_came_and_went_again() {
+    let member = Member::start(&[]);
+    ok(&member, "put /a 1");
+    ok(&member, "put /b 1");
+    let begun = now();
+    ok(&member, "del --prefix /");
+    let ended = now();
+    ok(&member, "put /a 1");
+    ok(&member, "del /a");
+    ok(
+        &member,
+        &format!("restore --prefix /a --prefix /b --yes --undo {begun}..{ended}"),
+    );
+    assert_eq!(ok(&member, "get --prefix /"), "/b\n1\n");
+
+    ok(&member, &format!("compact {}", revision(&member)));
+    ok(&member, "put /other 1");
+    fails(
+        &member,
+        &format!("history /a --since {begun} --until {ended}"),
+        "nothing of this period",
+    );
+}
+
+#[test]
 fn a_history_says_what_it_lacks() {
     let member = Member::start(&[]);
     for key in ["pods/a/1", "pods/a/2", "leases/a/1", "pods/a/3"] {
@@ -171,6 +196,12 @@ fn an_edited_export_is_imported_and_leased_keys_stay_leased() {
         "{error}"
     );
     assert!(import(&exported, "--diff").2.contains("add --yes"));
+    let empty = ok(&source, "export /app/ --revision 1");
+    assert!(
+        import(&empty, "--delete-missing --yes")
+            .2
+            .contains("would delete all")
+    );
     assert_eq!(revision(&target), 2);
 
     let edited = exported.replace("blue", "red");

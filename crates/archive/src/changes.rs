@@ -11,7 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use jiff::Timestamp;
 
-use super::clock::{TimeBounds, at_millisecond, local};
+use super::clock::{TimeBounds, at_millisecond};
 use super::known_revision::RevisionCheck;
 use super::log_file::ArchivedEntry;
 use super::name::{SnapshotName, TimelineId};
@@ -73,6 +73,24 @@ pub struct CoveredPeriod {
     pub has_end: bool,
 }
 
+impl CoveredPeriod {
+    /// Whether it has any part of the query's period. The cluster's own history ends with the
+    /// present, so no period is too late for it.
+    pub fn overlaps(&self, period: Period) -> bool {
+        let is_later = match period.until {
+            None => false,
+            Some(Moment::Revision(last)) => last <= self.after_revision,
+            Some(Moment::Time(until)) => Some(at_millisecond(until)) < self.from,
+        };
+        let is_earlier = match period.since {
+            None => false,
+            Some(Moment::Revision(first)) => self.last_revision < first,
+            Some(Moment::Time(since)) => self.to.is_some_and(|to| to < at_millisecond(since)),
+        };
+        (self.has_start || !is_later) && (self.timeline.is_none() && self.has_end || !is_earlier)
+    }
+}
+
 /// What a list of changes is based on.
 #[derive(Debug, Default)]
 pub struct ChangeCoverage {
@@ -81,6 +99,8 @@ pub struct ChangeCoverage {
     pub snapshots: Vec<SnapshotName>,
     /// Why changes are missing that the archive should have.
     pub fault: Option<String>,
+    /// The times, around an end of the query's period, of which the archiver was not sure.
+    pub uncertain: Option<(Timestamp, Timestamp)>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -267,13 +287,9 @@ impl Walk<'_, '_> {
             self.note(format_args!("timeline {id} mixes two histories"));
         }
         for end in [period.since, period.until] {
-            if let Some(Moment::Time(time)) = end
-                && let Some((from, to)) = timeline.uncertainty_at(at_millisecond(time))
-            {
-                let (from, to) = (local(from), local(to));
-                self.note(format_args!(
-                    "the times between {from} and {to} are uncertain, so select the period by revisions"
-                ));
+            if let Some(Moment::Time(time)) = end {
+                let uncertain = timeline.uncertainty_at(at_millisecond(time));
+                self.coverage.uncertain = self.coverage.uncertain.or(uncertain);
             }
         }
         let first = timeline.snapshots.iter().rposition(|it| period.follows(it));
@@ -295,15 +311,16 @@ impl Walk<'_, '_> {
             if reach <= self.read_index {
                 continue;
             }
+            // Retention deletes the oldest log files, so a gap after one is a loss.
+            let next = self.read_index + 1;
+            let goes_on = || timeline.logs.iter().any(|log| log.first_index > next);
+            if tried_keys.is_some() && snapshot.index >= next && goes_on() {
+                self.note(format_args!("timeline {id} lacks entry {next}"));
+            }
             if reach == snapshot.index {
                 self.read_index = reach;
                 self.note_unchanged(timeline, snapshot);
                 continue;
-            }
-            if tried_keys.is_some() && snapshot.index > self.read_index {
-                // Retention leaves bare snapshots, so any other gap is a loss.
-                let next = self.read_index + 1;
-                self.note(format_args!("timeline {id} lacks entry {next}"));
             }
             tried_keys = Some(snapshot.keys);
             match self.archive.load::<S>(snapshot, self.scratch).await {
@@ -389,7 +406,10 @@ impl Walk<'_, '_> {
                 let (index, time) = (archived.entry.index, archived.shown_time());
                 let next = state.position().1 + 1;
                 if archived.is_change() {
-                    has_begun |= !period.begins_after(next, time);
+                    if !has_begun && !period.begins_after(next, time) {
+                        has_begun = true;
+                        covered.after_revision = next - 1;
+                    }
                     covered.has_end |= period.ends_before(next, time);
                 }
                 // The replay of an upstream member's log goes on until its revision confirms it.
@@ -444,6 +464,12 @@ impl Walk<'_, '_> {
         let has_ended = covered.has_end;
         if let Some(fault) = fault.filter(|_| !has_ended) {
             self.note(fault);
+        }
+        if !has_begun {
+            covered.after_revision = covered.last_revision;
+        }
+        if let Some(Moment::Time(since)) = period.since {
+            covered.from = covered.from.max(Some(at_millisecond(since)));
         }
         if let Some(Moment::Time(until)) = period.until.filter(|_| has_ended) {
             covered.to = Some(at_millisecond(until));

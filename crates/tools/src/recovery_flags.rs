@@ -40,7 +40,7 @@ pub const INDEX: Flag = Flag::uint(
 .beyond();
 pub(crate) const ACCEPT_EARLIER: Flag = Flag::bool(
     "accept-earlier",
-    "if the archive does not cover the target, restore the nearest earlier point instead of failing",
+    "if the archive does not cover the target, use the nearest earlier point instead of failing",
 )
 .beyond();
 

@@ -49,6 +49,11 @@ fn changes_are_listed_and_undone_around_a_damaged_and_an_expired_log() {
         &format!("history /a/2 --since 5 --until 5 --diff {from}"),
     );
     assert!(compared.ends_with("delete  \"/a/2\"\n    - two\n") && compared.lines().count() == 2);
+    fails(
+        &member,
+        &format!("history /a/2 --since 7 {from}"),
+        "nothing of this period",
+    );
     let undo = format!("restore --prefix / --yes {from} --undo");
     fails(
         &member,
@@ -69,6 +74,7 @@ fn changes_are_listed_and_undone_around_a_damaged_and_an_expired_log() {
     ok(&member, "del /a/2");
     let undelete = format!("restore --undelete /a/2 --yes {from}");
     fails(&member, &undelete, "ends before the last deletion");
+
     ok(&member, &format!("{undelete} --revision 5"));
     assert_eq!(ok(&member, "get /a/2"), "/a/2\ntwo\n");
 
@@ -84,4 +90,16 @@ fn changes_are_listed_and_undone_around_a_damaged_and_an_expired_log() {
     for expected in ["This covers revisions 3 to 6", "No log follows 1 snapshot"] {
         assert!(notes.contains(expected), "{notes}");
     }
+
+    fails(
+        &member,
+        &format!("restore --undelete /never {from}"),
+        "--exact-key and --revision=1",
+    );
+    ok(&member, &format!("compact {}", revision(&member)));
+    fails(
+        &member,
+        &undelete,
+        "perhaps again later, because the changes after revision 6",
+    );
 }

@@ -168,6 +168,15 @@ pub(super) async fn check_changes(
             "{first}..{last} {window:?} {coverage:?}"
         );
     }
+    // A list that lacks changes after its first log file says so.
+    let mut logged = coverage
+        .periods
+        .iter()
+        .filter(|it| it.after_revision < it.last_revision);
+    let has_gap = logged
+        .next()
+        .is_some_and(|own| logged.any(|it| it.after_revision > own.last_revision));
+    assert!(!has_gap || coverage.fault.is_some(), "{coverage:?}");
     is_whole
 }
 

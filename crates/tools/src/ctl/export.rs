@@ -9,7 +9,7 @@ use crate::past::{
     self, Connected, Interruption, Location, Pager, PastSource, Readable, SNAPSHOT, Selector,
 };
 use crate::print::{Format, eprint};
-use crate::recovery_flags::{AT, FROM, REVISION, TIMELINE};
+use crate::recovery_flags::{ACCEPT_EARLIER, AT, FROM, REVISION, TIMELINE};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation, counted};
 
@@ -22,7 +22,7 @@ pub(super) static COMMAND: Command = Command {
 Only binary keys and values are in Base64. An empty prefix selects all keys.",
     examples: "  etcdctl export /app/ > app.json
   etcdctl export /app/ --at \"2026-12-23 10:15:30\" --from s3://backups/etcd > app.json",
-    flags: &[AT, REVISION, FROM, TIMELINE, IDENTITY, ALLOW_UNENCRYPTED, SNAPSHOT],
+    flags: &[AT, REVISION, FROM, TIMELINE, ACCEPT_EARLIER, IDENTITY, ALLOW_UNENCRYPTED, SNAPSHOT],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW

@@ -121,12 +121,11 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let mut coverage = source
         .changes(&selection.selectors, query, None, &mut print)
         .await?;
-    // A period that was asked for lies before all that the source has.
-    let mut periods = coverage.periods.iter();
-    let is_missed = period.until.is_some()
-        && periods.all(|it| !it.has_start && it.last_revision <= it.after_revision);
+    let is_compacted =
+        location == Location::Cluster && coverage.periods.iter().any(|it| !it.has_start);
+    coverage.periods.retain(|it| it.overlaps(period));
+    let is_missed = coverage.periods.is_empty() && period != Period::default();
     if is_missed {
-        coverage.periods.clear();
         let why = format!(
             "the {} has nothing of this period; {}",
             source.kind(),
@@ -145,7 +144,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         eprint(format_args!("Found no {what} of a {selector}."));
     }
     past::describe(&coverage).iter().for_each(eprint);
-    if location == Location::Cluster && coverage.periods.iter().any(|it| !it.has_start) {
+    if is_compacted && !is_missed {
         eprint(format_args!(
             "Earlier changes have been compacted: {}.",
             source.alternative()

@@ -11,7 +11,7 @@ use etcd_cli::exit::Failure;
 const EXACT_MILLISECONDS: i64 = 2000;
 
 /// Formats a local time with milliseconds, as `--at` reads it.
-pub(super) fn exact_time(time: Timestamp) -> String {
+pub(crate) fn exact_time(time: Timestamp) -> String {
     let zoned = time.to_zoned_datetime(TimeZone::system());
     zoned.strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
 }
@@ -71,6 +71,13 @@ pub(crate) fn describe(coverage: &ChangeCoverage) -> Vec<String> {
     if periods.is_empty() {
         lines.push("The source has no log of changes for this period.".to_owned());
     }
+    lines.extend(coverage.uncertain.map(|(from, to)| {
+        format!(
+            "The times of changes between {} and {} are uncertain.",
+            local(from),
+            local(to)
+        )
+    }));
     if let Some(oldest) = coverage.snapshots.first() {
         lines.push(format!(
             "No log follows {}, the oldest with revision {} of {}, so the changes between those and a covered period are not shown. \

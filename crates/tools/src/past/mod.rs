@@ -14,7 +14,9 @@ mod watched;
 pub(crate) use cluster::{
     Connected, Readable, Writable, exceeds_prefix_quota, is_too_large, is_transient,
 };
-pub(crate) use coverage::{describe, describe_period, operation, require_whole, shown_time};
+pub(crate) use coverage::{
+    describe, describe_period, exact_time, operation, require_whole, shown_time,
+};
 pub(crate) use flags::{
     Location, REGISTRY, SNAPSHOT, moment, non_empty, period, period_end, point, registry,
 };

@@ -162,7 +162,7 @@ impl PastSource {
             Self::Cluster(_) => add_from(),
             Self::Snapshot { .. } => "choose another snapshot".to_owned(),
             Self::Archive(_) => {
-                "leave out --from for the last few seconds, which an archive lacks".to_owned()
+                "leave out --from if it is about the last few seconds; before the log begins, only the snapshots that `etcdutl backup list` shows can be read".to_owned()
             }
         }
     }

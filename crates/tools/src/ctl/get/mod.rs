@@ -7,7 +7,7 @@ use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY};
 use crate::global::GlobalFlags;
 use crate::past::{self, Connected, Interruption, Location, PastSource, Readable};
 use crate::print::{Display, Format, emit};
-use crate::recovery_flags::{AT, FROM, TIMELINE};
+use crate::recovery_flags::{ACCEPT_EARLIER, AT, FROM, TIMELINE};
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -85,6 +85,7 @@ pub(super) static COMMAND: Command = Command {
             ..FROM.excluding(&["stream", "consistency"])
         },
         TIMELINE,
+        ACCEPT_EARLIER,
         IDENTITY,
         ALLOW_UNENCRYPTED,
     ],

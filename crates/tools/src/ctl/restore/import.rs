@@ -56,6 +56,11 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     if let Some(prefix) = non_empty(&invocation.flags, "prefix")? {
         narrow(&mut file, prefix)?;
     }
+    if options.policy.deletes_newer && file.pairs.is_empty() {
+        return Err(Failure::error(
+            "the file has no key, so --delete-missing would delete all of them: check the export, or use `etcdctl del`",
+        ));
+    }
     if options.policy.deletes_newer && file.prefix.is_none() {
         return Err(Failure::args(
             "--delete-missing needs to know the range of the file: add --prefix",

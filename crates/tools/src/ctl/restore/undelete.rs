@@ -12,7 +12,7 @@ use super::kubernetes::object::{Metadata, is_object, is_terminating};
 use super::plan::{
     Planner, Precondition, RestoreAction, RestorePlan, RestorePolicy, SkipReason, Wanted,
 };
-use super::undo::unread_history;
+use super::undo::unknown_changes;
 use crate::past::{
     PastSource, Registry, Selector, StateOrigin, Writable, describe_period, shown_time,
 };
@@ -42,7 +42,7 @@ pub(super) async fn plan(
 ) -> Result<RestorePlan, Failure> {
     let (key, registry) = (&deletion.key, &policy.registry);
     let is_present = cluster.get(key).await?.is_some();
-    let (first, earlier) = last_deletion(source, deletion, registry, is_present).await?;
+    let (first, found) = last_deletion(source, deletion, registry, is_present).await?;
     let mut plan = RestorePlan::new(StateOrigin {
         kind: source.kind(),
         revision: first.revision - 1,
@@ -51,7 +51,7 @@ pub(super) async fn plan(
     plan.pin = Some(format!("--revision={}", first.revision));
     plan.notes
         .push(format!("The deletion began at {}", described(&first)));
-    plan.notes.extend(earlier.map(|it| {
+    plan.notes.extend(found.earlier.map(|it| {
         format!(
             "An earlier one began at {}: to undo that, add --revision={}",
             described(&it),
@@ -59,10 +59,18 @@ pub(super) async fn plan(
         )
     }));
     if let Some(recent) = recent.filter(|_| deletion.by_revision.is_none()) {
-        let since = Some(Moment::Revision(first.revision + 1));
-        match search(recent, key, registry, Period { since, until: None }).await {
-            Ok(found) if found.last.is_some() => return Err(ends_earlier(source, key)),
-            found => plan.notes.extend(found.err().map(unread_history)),
+        let end = found
+            .coverage
+            .periods
+            .last()
+            .map_or(first.revision, |it| it.last_revision);
+        let since = Some(Moment::Revision(end + 1));
+        let later = search(recent, key, registry, Period { since, until: None }).await;
+        if later.as_ref().is_ok_and(|it| it.last.is_some()) {
+            return Err(ends_earlier(source, key));
+        }
+        if let Some(why) = unknown_changes(later.as_ref().map(|it| &it.coverage), end) {
+            return Err(perhaps_again(&first, &why));
         }
     }
     let value = first
@@ -126,12 +134,20 @@ fn described(change: &KeyChange) -> String {
     text
 }
 
+fn perhaps_again(first: &KeyChange, why: &str) -> Failure {
+    Failure::error(format!(
+        "{} was deleted at {}, but perhaps again later, because {why}: add --revision={} to undo that deletion",
+        quote(&first.key),
+        described(first),
+        first.revision
+    ))
+}
+
 fn ends_earlier(source: &PastSource, key: &Bytes) -> Failure {
     Failure::error(format!(
-        "the {} ends before the last deletion of {}: {}",
+        "the {} ends before the last deletion of {}: leave out --from, or name an earlier deletion with --revision",
         source.kind(),
-        quote(key),
-        source.alternative()
+        quote(key)
     ))
 }
 
@@ -178,13 +194,13 @@ async fn search(
     Ok(found)
 }
 
-/// The change with which it began and, if the search has met one, that of the deletion before.
+/// The change with which it began, and what else the search has found.
 async fn last_deletion(
     source: &PastSource,
     deletion: &Deletion,
     registry: &Registry,
     is_present: bool,
-) -> Result<(KeyChange, Option<KeyChange>), Failure> {
+) -> Result<(KeyChange, Deletions), Failure> {
     source.timeline_of(Target::Latest).await?;
     let (key, until) = (&deletion.key, deletion.by_revision.map(Moment::Revision));
     let mut found = Deletions::default();
@@ -200,17 +216,13 @@ async fn last_deletion(
         let own =
             periods.rfind(|it| it.timeline == first.timeline && it.after_revision < first.revision);
         if own.is_some_and(|it| it.has_end) {
-            return Ok((first, found.earlier));
+            return Ok((first, found));
         }
-        return Err(Failure::error(format!(
-            "{} was deleted at revision {revision}, but perhaps again later, because {}: add --revision={revision} to undo that deletion",
-            quote(key),
-            found
-                .coverage
-                .fault
-                .unwrap_or(format!("the {} lacks later changes", source.kind())),
-            revision = first.revision,
-        )));
+        let lacking = format!("the {} lacks later changes", source.kind());
+        return Err(perhaps_again(
+            &first,
+            &found.coverage.fault.unwrap_or(lacking),
+        ));
     }
     let Deletions {
         coverage,
@@ -227,9 +239,18 @@ async fn last_deletion(
     message
         .extend((!periods.is_empty()).then(|| format!("; it covers {}", periods.join(", and "))));
     message.extend(coverage.fault.map(|fault| format!("; {fault}")));
+    let advice = match (source, coverage.snapshots.last()) {
+        (PastSource::Snapshot { .. }, _) => {
+            "restore it from this file with --exact-key in place of --undelete".to_owned()
+        }
+        (_, Some(snapshot)) => format!(
+            "restore it from an older snapshot, with --exact-key and --revision={} or another that `etcdutl backup list` shows",
+            snapshot.revision
+        ),
+        (_, None) => source.alternative(),
+    };
     Err(Failure::error(format!(
-        "{message}. Check the key with `etcdctl history --deleted --prefix`, or {}",
-        source.alternative()
+        "{message}. Check the key with `etcdctl history --deleted --prefix`, or {advice}"
     )))
 }
 

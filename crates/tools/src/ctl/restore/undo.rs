@@ -13,12 +13,14 @@ use super::plan::{
     Fingerprint, Planner, Precondition, RestorePlan, RestorePolicy, SkipReason, Wanted,
 };
 use crate::past::{
-    PastSource, Registry, Selection, StateOrigin, Writable, describe_period, shown_time,
+    PastSource, Registry, Selection, StateOrigin, Writable, describe_period, exact_time,
 };
 use etcd_archive::{
-    ChangeCoverage, ChangeQuery, CoveredPeriod, KeyChange, Moment, Period, Target, at_millisecond,
+    ChangeCoverage, ChangeQuery, KeyChange, Moment, Period, Target, at_millisecond, local,
 };
 use etcd_cli::exit::Failure;
+
+const BY_REVISIONS: &str = "select the period by the revisions that `etcdctl history` lists";
 
 /// `recent` is the cluster's history, if the source is another one.
 /// `namespace` narrows the selection to that Kubernetes namespace, and what it owned elsewhere.
@@ -67,11 +69,14 @@ pub(super) async fn plan(
         needs_previous: true,
     };
     let coverage = source.changes(&selection.selectors, query, timeline, &mut note);
-    let covered = whole_period(source, coverage.await?)?;
+    require_period(source, coverage.await?)?;
     if let Some((revision, time)) = undecided {
+        let [earliest, latest] = [time.earliest, time.latest].map(|time| match time {
+            0 => "an unknown time".to_owned(),
+            time => exact_time(at_millisecond(time)),
+        });
         return Err(Failure::error(format!(
-            "cannot determine whether revision {revision}, of {}, belongs to the period: select it by the revisions that `etcdctl history` lists",
-            shown_time(time).unwrap_or("an unknown time".to_owned())
+            "revision {revision} was made between {earliest} and {latest}, so it may not belong to the period: {BY_REVISIONS}"
         )));
     }
     if let Some(name) = namespace {
@@ -89,10 +94,11 @@ pub(super) async fn plan(
         .values()
         .filter(|it| it.precondition == Precondition::Left(None));
     let deleted = HashSet::<Bytes>::from_iter(deleted.map(|it| it.key.clone()));
-    let later = ChangeQuery {
-        selects: &|key| deleted.contains(key),
+    let selects = |key: &[u8]| deleted.contains(key);
+    let after = |revision: i64| ChangeQuery {
+        selects: &selects,
         period: Period {
-            since: Some(Moment::Revision(covered.last_revision + 1)),
+            since: Some(Moment::Revision(revision + 1)),
             until: None,
         },
         needs_previous: false,
@@ -113,15 +119,18 @@ pub(super) async fn plan(
         "This undoes the changes of revisions {first} to {last}"
     )];
     if !deleted.is_empty() {
-        source
-            .changes(&selection.selectors, later, timeline, &mut spare)
+        let later = source
+            .changes(&selection.selectors, after(last), timeline, &mut spare)
             .await?;
-    }
-    if let Some(recent) = recent.filter(|_| !deleted.is_empty()) {
-        let read = recent
-            .changes(&selection.selectors, later, None, &mut spare)
-            .await;
-        notes.extend(read.err().map(unread_history));
+        let end = later.periods.first().map_or(last, |it| it.last_revision);
+        if let Some(recent) = recent {
+            let read = recent
+                .changes(&selection.selectors, after(end), None, &mut spare)
+                .await;
+            notes.extend(unknown_changes(read.as_ref(), end).map(|why| {
+                format!("Keys that were created and deleted again cannot be spared, because {why}")
+            }));
+        }
     }
 
     let mut plan = RestorePlan::new(StateOrigin {
@@ -136,22 +145,34 @@ pub(super) async fn plan(
     Ok(plan)
 }
 
-/// The note for a plan that could not be checked against the cluster's own history.
-pub(super) fn unread_history(failure: Failure) -> String {
-    let why = failure.message.unwrap_or_default();
-    format!("Changes after the end of the source are unknown: {why}")
+/// Why the cluster's own history does not continue a source that ends at a revision.
+pub(super) fn unknown_changes(read: Result<&ChangeCoverage, &Failure>, end: i64) -> Option<String> {
+    let why = match read {
+        Ok(coverage) if coverage.periods.iter().all(|it| it.has_start) => return None,
+        Ok(_) => "the cluster has compacted them",
+        Err(failure) => failure.message.as_deref().unwrap_or_default(),
+    };
+    Some(format!(
+        "the changes after revision {end} are unknown ({why})"
+    ))
 }
 
 /// Fails unless the source has every change of the period.
-fn whole_period(source: &PastSource, coverage: ChangeCoverage) -> Result<CoveredPeriod, Failure> {
+fn require_period(source: &PastSource, coverage: ChangeCoverage) -> Result<(), Failure> {
     if let Some(fault) = coverage.fault {
         return Err(Failure::error(format!(
             "changes of the period may be missing: {fault}"
         )));
     }
+    if let Some((from, to)) = coverage.uncertain {
+        let (from, to) = (local(from), local(to));
+        return Err(Failure::error(format!(
+            "the times between {from} and {to} are uncertain: {BY_REVISIONS}"
+        )));
+    }
     let mut periods = coverage.periods.iter();
-    let whole = periods.find(|it| it.has_start && it.has_end).cloned();
-    whole.ok_or_else(|| {
+    let is_whole = periods.any(|it| it.has_start && it.has_end);
+    is_whole.ok_or_else(|| {
         let periods = Vec::from_iter(coverage.periods.iter().map(describe_period));
         let covered = if periods.is_empty() {
             "none of it".to_owned()

@@ -9,8 +9,8 @@ use etcd_cli::{Path, Program};
 /// and declare the pointless combinations with `Flag::needing` and `Flag::excluding`.
 const REVIEWED: &str = "\
 etcdctl defrag: data-dir
-etcdctl export: at revision from timeline identity allow-unencrypted snapshot
-etcdctl get: tree decode at from timeline identity allow-unencrypted
+etcdctl export: at revision from timeline accept-earlier identity allow-unencrypted snapshot
+etcdctl get: tree decode at from timeline accept-earlier identity allow-unencrypted
 etcdctl history: prefix since until deleted diff keys-only from timeline identity allow-unencrypted snapshot kubernetes-prefix
 etcdctl import: delete-missing prefix expired-leases kubernetes-prefix controllers-stopped allow-claim allow-duplicate allow-encryption-key diff dry-run yes
 etcdctl member add: promote force
