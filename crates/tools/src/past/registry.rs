@@ -96,6 +96,13 @@ impl<'a> ObjectPath<'a> {
         group.contains('.').then_some((group, plural))
     }
 
+    /// Built-in resources have no group in their keys, except for those of these two.
+    pub(crate) fn is_custom_resource(&self) -> bool {
+        let built_in = ["apiextensions.k8s.io", "apiregistration.k8s.io"];
+        self.group_and_plural()
+            .is_some_and(|(group, _)| !built_in.contains(&group))
+    }
+
     /// The path of its namespace.
     pub(crate) fn own_namespace(&self) -> Option<String> {
         (!self.namespace.is_empty()).then(|| format!("namespaces/{}", self.namespace))
@@ -103,7 +110,9 @@ impl<'a> ObjectPath<'a> {
 
     /// The path of its definition, if it is a custom resource.
     pub(crate) fn definition(&self) -> Option<String> {
-        let (group, plural) = self.group_and_plural()?;
+        let (group, plural) = self
+            .group_and_plural()
+            .filter(|_| self.is_custom_resource())?;
         Some(format!("{DEFINITIONS}{plural}.{group}"))
     }
 

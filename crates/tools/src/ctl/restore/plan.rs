@@ -11,7 +11,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 
-use super::kubernetes::object::{is_gone, is_object, is_terminating};
+use super::kubernetes::object::{intent, is_gone, is_object, is_terminating};
 use crate::past::{Registry, Selector, StateOrigin, Writable};
 use etcd_base::pb::KeyValueFields;
 use etcd_client::Error;
@@ -55,18 +55,34 @@ pub(super) enum Precondition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     revision: i64,
-    pub(super) content: u64,
+    content: u64,
+    /// Of a Kubernetes object, all but its status, which controllers keep changing.
+    intent: Option<u64>,
 }
 
 impl Fingerprint {
-    pub(super) fn of(pair: &KeyValueFields) -> Self {
+    pub(super) fn of(key: &[u8], pair: &KeyValueFields, registry: &Registry) -> Self {
         let mut hasher = DefaultHasher::new();
         hasher.write_i64(pair.lease);
         hasher.write(&pair.value);
         Self {
             revision: pair.mod_revision,
             content: hasher.finish(),
+            intent: registry
+                .contains(key)
+                .then(|| intent(&pair.value))
+                .flatten(),
         }
+    }
+
+    /// Whether both say the same, at whichever revisions.
+    pub(super) fn is_like(self, other: Self) -> bool {
+        self.content == other.content || self.intent.is_some() && self.intent == other.intent
+    }
+
+    /// Whether nobody has changed a key since this version, except for an object's status.
+    fn is_current(self, current: Self) -> bool {
+        self.is_like(current) && (self.revision == current.revision || self.intent.is_some())
     }
 }
 
@@ -119,6 +135,10 @@ pub(super) enum SkipReason {
     LeaseGone,
     /// It was changed again after the period that is undone.
     ChangedSince,
+    /// It belongs to an object that is spared, or is named by one.
+    Needed,
+    /// A pod that only its controller can replace safely.
+    Controlled,
     /// Kubernetes was deleting it at the target.
     Terminating,
     /// Kubernetes would delete it, because of its owners, its namespace or its definition.
@@ -324,8 +344,13 @@ impl<'a, C: Writable> Planner<'a, C> {
             self.plan.untracked += 1;
             return Ok(());
         }
-        let needs_value = matches!(action, RestoreAction::Update | RestoreAction::Delete)
-            && (self.policy.shows_values || seen.as_ref().is_some_and(|it| is_object(&it.value)));
+        let needs_value = matches!(
+            action,
+            RestoreAction::Update
+                | RestoreAction::Delete
+                | RestoreAction::Skip(SkipReason::ChangedSince)
+        ) && (self.policy.shows_values
+            || seen.as_ref().is_some_and(|it| is_object(&it.value)));
         self.plan.differences.push(Difference {
             wanted,
             action,
@@ -371,7 +396,15 @@ fn action(
         {
             Unchanged
         }
-        Precondition::Left(left) if seen.map(Fingerprint::of) != left => changed,
+        Precondition::Left(left) => match (left, seen) {
+            (None, None) => action,
+            (Some(left), Some(seen))
+                if left.is_current(Fingerprint::of(&wanted.key, seen, &policy.registry)) =>
+            {
+                action
+            }
+            _ => changed,
+        },
         Precondition::Deleting if seen.is_some_and(|it| !is_terminating(&it.value)) => changed,
         Precondition::Never(reason) => Skip(reason),
         _ => action,

@@ -19,7 +19,7 @@ use etcd_cli::exit::Failure;
 const LISTED_MAX: usize = 25;
 
 const PAUSE: &str = "kube-controller-manager will restart, and pause for about 20 seconds plus the time of the writes. Meanwhile, \
-Kubernetes does not create, scale or clean up pods, or update endpoints. Running pods are not affected, but k3s restarts as a whole.";
+Kubernetes does not create, scale or clean up pods, or update endpoints. The pause does not affect running pods, but k3s restarts as a whole.";
 
 /// The ways in which a write fails: heading and advice.
 const FAILURES: [(WriteStatus, &str, &str); 4] = [
@@ -46,7 +46,17 @@ const FAILURES: [(WriteStatus, &str, &str); 4] = [
 ];
 
 /// The reasons for leaving a key out: its name in JSON, and the heading.
-const SKIPS: [(SkipReason, &str, &str); 7] = [
+const SKIPS: [(SkipReason, &str, &str); 9] = [
+    (
+        SkipReason::Needed,
+        "needed",
+        "to spare, because a spared object owns or names it",
+    ),
+    (
+        SkipReason::Controlled,
+        "controlled",
+        "to leave to its controller, which stops a pod before it replaces it",
+    ),
     (
         SkipReason::LeaseGone,
         "lease_gone",

@@ -53,7 +53,10 @@ pub(super) async fn plan(
             Some(pair) if registry.contains(&change.key) && is_terminating(&pair.value) => {
                 Precondition::Deleting
             }
-            pair => Precondition::Left(pair.as_ref().map(Fingerprint::of)),
+            pair => Precondition::Left(
+                pair.as_ref()
+                    .map(|it| Fingerprint::of(&change.key, it, registry)),
+            ),
         };
         if let Some(wanted) = touched.get_mut(&change.key) {
             wanted.precondition = left;
@@ -87,7 +90,7 @@ pub(super) async fn plan(
             "nothing to undo: the period has no change of these keys; `etcdctl history` lists their changes",
         ));
     };
-    touched.retain(|_, wanted| !is_net_unchanged(wanted));
+    touched.retain(|_, wanted| !is_net_unchanged(wanted, registry));
 
     // The present does not show that a deleted key was created and deleted again.
     let deleted = touched
@@ -187,13 +190,14 @@ fn require_period(source: &PastSource, coverage: ChangeCoverage) -> Result<(), F
     })
 }
 
-/// Whether the period has left the key as it found it.
-fn is_net_unchanged(wanted: &Wanted) -> bool {
-    let before = wanted
-        .pair
-        .as_ref()
-        .map(|pair| Fingerprint::of(pair).content);
-    matches!(wanted.precondition, Precondition::Left(left) if left.map(|it| it.content) == before)
+/// Whether the period has left the key as it found it, except for an object's status.
+fn is_net_unchanged(wanted: &Wanted, registry: &Registry) -> bool {
+    match (&wanted.pair, wanted.precondition) {
+        (Some(before), Precondition::Left(Some(left))) => {
+            left.is_like(Fingerprint::of(&wanted.key, before, registry))
+        }
+        (before, left) => before.is_none() && left == Precondition::Left(None),
+    }
 }
 
 /// Keeps the keys of a namespace, and those of the objects that were deleted because of it.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 
 use super::super::plan::{Precondition, Wanted};
-use super::graph::{self, Graph, Node, is_built_in};
+use super::graph::{self, Graph, Node};
 use super::object::is_gone;
 use crate::past::{Readable, Registry};
 use etcd_client::Error;
@@ -34,10 +34,9 @@ pub(in crate::ctl::restore) async fn of(
     let mut visited = HashSet::new();
     let certain = walk(source, cluster, &graph, graph.position(root), &mut visited).await?;
     let owns_encrypted = visited.iter().map(|at| &graph.nodes[*at]).any(|node| {
-        path(&node.key).is_some_and(|path| match path.group_and_plural() {
-            Some((group, _)) if !is_built_in(group) => true,
-            _ if path.resource == "serviceaccounts/" => true,
-            _ => node.metadata.is_none() && path.resource != "secrets/",
+        path(&node.key).is_some_and(|path| {
+            let is_hidden = node.metadata.is_none() && path.resource != "secrets/";
+            path.is_custom_resource() || path.resource == "serviceaccounts/" || is_hidden
         })
     });
     let (own, mut possible) = (path(root), Vec::new());

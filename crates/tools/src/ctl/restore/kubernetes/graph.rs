@@ -102,6 +102,7 @@ impl Graph {
         nodes.sort_by(|a, b| a.key.cmp(&b.key));
         let paths = Vec::from_iter(nodes.iter().map(|node| registry.path(&node.key)));
         let (mut by_uid, mut opaque_by_name) = (HashMap::new(), HashMap::<_, Vec<_>>::new());
+        let mut cluster_scoped = HashMap::new();
         let (mut groups, mut served) = (HashSet::new(), HashSet::new());
         for (at, (node, path)) in nodes.iter().zip(&paths).enumerate() {
             let Some(path) = path else { continue };
@@ -112,6 +113,7 @@ impl Graph {
                     .or_default()
                     .push((at, path)),
             }
+            cluster_scoped.extend(path.namespace.is_empty().then_some((path.resource, *path)));
             let group = path.name.split_once('.').map(|(_, group)| group);
             groups.extend(group.filter(|_| path.is_definition()));
             served.extend(group.filter(|_| path.resource == API_SERVICES));
@@ -131,12 +133,19 @@ impl Graph {
                     || opaque.find(|(_, it)| is_near(it) && has_kind(it, &reference.kind));
                 let known = by_uid.get(reference.uid.as_str()).copied();
                 let group = reference.api_version.rsplit_once('/').unwrap_or_default().0;
+                // The collector ignores a cluster-scoped object whose owner is namespaced.
+                let is_collectable = || {
+                    path.is_some_and(|it| !it.namespace.is_empty())
+                        || cluster_scoped
+                            .values()
+                            .any(|it| has_kind(it, &reference.kind))
+                };
                 match known.or_else(|| Some({ by_name }()?.0)) {
                     Some(owner) => {
                         owned[owner].push(at);
                         existing = existing.map(|count| count + 1);
                     }
-                    None if is_built_in(group) || groups.contains(group) => {}
+                    None if is_collectable() && (is_built_in(group) || groups.contains(group)) => {}
                     None => existing = None,
                 }
             }
@@ -177,7 +186,7 @@ impl Graph {
         let path = registry.path(key).filter(|_| is_cluster);
         let is_custom = |path: &ObjectPath<'_>| {
             let group = path.group_and_plural().map(|(group, _)| group);
-            group.is_some_and(|group| !is_built_in(group) && !self.extensions.contains(group))
+            group.is_some_and(|group| !self.extensions.contains(group))
         };
         let definition = path.filter(is_custom).and_then(|it| it.definition());
         let needed = path
@@ -231,7 +240,7 @@ fn position(nodes: &[Node], key: &[u8]) -> Option<usize> {
     nodes.binary_search_by(|node| node.key[..].cmp(key)).ok()
 }
 
-pub(super) fn is_built_in(group: &str) -> bool {
+fn is_built_in(group: &str) -> bool {
     !group.contains('.') || group.ends_with(".k8s.io")
 }
 

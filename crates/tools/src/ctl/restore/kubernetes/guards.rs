@@ -8,7 +8,8 @@ use super::super::plan::{Difference, RestoreAction, RestorePlan, SkipReason};
 use super::graph::{self, Graph, Node, SYSTEM_NAMESPACE};
 use super::hold::lease_key;
 use super::object::{is_gone, is_object, is_terminating};
-use super::volumes::{self, changes_owners, manages_claims, removes};
+use super::sparing;
+use super::volumes::{self, changes_owners, may_shrink, removes};
 use crate::past::{Readable, Registry};
 use etcd_base::go::escape_controls;
 use etcd_client::{Error, text};
@@ -56,6 +57,7 @@ pub(in crate::ctl::restore) async fn examine(
             object.action = RestoreAction::Skip(SkipReason::Terminating);
         }
     }
+    sparing::spare(plan, registry);
     let mut endangered = BTreeSet::new();
     if let Some(namespaces) = affected(plan, registry) {
         let is_everywhere = namespaces.contains("");
@@ -64,20 +66,28 @@ pub(in crate::ctl::restore) async fn examine(
         foresee(&live, plan, registry);
         endangered = volumes::endangered_by_owners(&live, plan, registry);
     }
-    endangered.extend(volumes::endangered_by_volumes(cluster, plan, registry).await?);
-    endangered.retain(|claim| !allowed.contains(claim));
-    let lost = volumes::lost(cluster, plan, registry).await?;
-    plan.cautions.extend((!lost.is_empty()).then(|| {
-        let names = escape_controls(lost.join(", ").as_bytes()).into_owned();
-        format!("The volumes of these claims no longer exist, so the claims will be Lost: {names}")
+    let effects = volumes::effects(cluster, plan, registry).await?;
+    plan.cautions.extend((!effects.lost.is_empty()).then(|| {
+        format!("The data of these claims is probably gone, because their volumes were deleted or given to others: {}", listed(effects.lost))
     }));
-    let names = Vec::from_iter(endangered).join(",");
-    let names = escape_controls(names.as_bytes());
+    if !effects.reclaimed.is_empty() {
+        return Ok(Some(format!(
+            "Kubernetes would delete the volumes {} with all data, because their earlier claims are missing: select those claims too, or leave the volumes out",
+            listed(effects.reclaimed)
+        )));
+    }
+    endangered.extend(effects.unbound);
+    endangered.retain(|claim| !allowed.contains(claim));
+    let names = listed(endangered);
     Ok((!names.is_empty()).then(|| format!(
         "the claims {names} could lose their volumes with all data, because the plan changes these claims, their owners or their volumes. \
          Select fewer objects. Or set the reclaim policy of the volumes to Retain, and add --allow-claim={}",
         shell_word(&names)
     )))
+}
+
+fn listed(names: impl IntoIterator<Item = String>) -> String {
+    escape_controls(Vec::from_iter(names).join(",").as_bytes()).into_owned()
 }
 
 fn foresee(live: &Graph, plan: &mut RestorePlan, registry: &Registry) {
@@ -111,12 +121,13 @@ fn affected(plan: &RestorePlan, registry: &Registry) -> Option<BTreeSet<String>>
 
         let is_contained = write.action == RestoreAction::Update
             && !brings_back(write)
-            && !manages_claims(&path)
+            && !may_shrink(write, registry)
             && !changes_owners(write);
         if !is_contained && (is_object(&value) || seen.is_some_and(is_object)) {
             let namespaces = namespaces.get_or_insert_default();
             // What a cluster-scoped object owns can be anywhere.
-            let reaches_far = removes(write) || changes_owners(write) || manages_claims(&path);
+            let reaches_far =
+                removes(write) || changes_owners(write) || may_shrink(write, registry);
             if !path.namespace.is_empty() || reaches_far && write.seen.is_some() {
                 namespaces.insert(path.namespace.to_owned());
             }

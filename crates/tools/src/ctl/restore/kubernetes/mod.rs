@@ -18,4 +18,5 @@ pub(super) mod object;
 pub(super) mod order;
 pub(super) mod readability;
 pub(super) mod services;
+mod sparing;
 mod volumes;

@@ -4,6 +4,7 @@
 //! value.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
 
 use prost::Message;
 use serde::Deserialize;
@@ -35,13 +36,25 @@ struct Object {
 pub(in crate::ctl::restore) struct Metadata {
     #[prost(string, tag = "5")]
     pub(super) uid: String,
+    /// Counts the changes of its specification; 0: its kind has no such count.
+    #[prost(int64, tag = "7")]
+    generation: i64,
     #[prost(message, optional, tag = "9")]
     deletion_timestamp: Option<Present>,
     #[prost(message, repeated, tag = "13")]
     pub(super) owner_references: Vec<OwnerReference>,
-    /// Empty, once it is read.
+    #[prost(string, repeated, tag = "14")]
+    finalizers: Vec<String>,
+    #[prost(btree_map = "string, string", tag = "11")]
+    labels: BTreeMap<String, String>,
     #[prost(btree_map = "string, string", tag = "12")]
     annotations: BTreeMap<String, String>,
+}
+
+#[derive(Message, Deserialize)]
+struct Secret {
+    #[prost(string, tag = "3")]
+    r#type: String,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]
@@ -78,14 +91,19 @@ pub(super) fn decode<T: Message + Default + DeserializeOwned>(value: &[u8]) -> O
 }
 
 impl Metadata {
-    /// `None`: the value is opaque. Of a value that is no object, the metadata is empty.
+    /// Without labels and annotations. `None`: the value is opaque. Of a value that is no object,
+    /// the metadata is empty.
     pub(in crate::ctl::restore) fn of(value: &[u8]) -> Option<Self> {
         let mut metadata = decode::<Object>(value)?.metadata.unwrap_or_default();
+        metadata.labels.clear();
         // The secret with a token is deleted with its service account, like a dependent.
         let mut annotations = std::mem::take(&mut metadata.annotations);
         let mut account =
             |field| annotations.remove(&format!("kubernetes.io/service-account.{field}"));
-        if let Some((name, uid)) = account("name").zip(account("uid")) {
+        if let Some((name, uid)) = account("name").zip(account("uid"))
+            && decode::<Secret>(value)
+                .is_some_and(|it| it.r#type == "kubernetes.io/service-account-token")
+        {
             let (kind, api_version) = ("ServiceAccount".to_owned(), "v1".to_owned());
             metadata.owner_references.push(OwnerReference {
                 kind,
@@ -100,6 +118,17 @@ impl Metadata {
     pub(super) fn is_terminating(&self) -> bool {
         self.deletion_timestamp.is_some()
     }
+}
+
+/// A hash of an object that a change of its status does not change. `None`: its kind does not
+/// allow that.
+pub(in crate::ctl::restore) fn intent(value: &[u8]) -> Option<u64> {
+    let metadata = decode::<Object>(value)?
+        .metadata
+        .filter(|it| it.generation != 0)?;
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&metadata.encode_to_vec());
+    Some(hasher.finish())
 }
 
 /// Whether Kubernetes has written a value. Other applications use the prefix `/registry/` too.

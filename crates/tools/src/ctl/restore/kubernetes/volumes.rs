@@ -7,7 +7,7 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::super::plan::{Difference, RestoreAction, RestorePlan};
-use super::graph::{Graph, is_built_in};
+use super::graph::Graph;
 use super::object::{Metadata, decode, is_same};
 use crate::past::{ObjectPath, Readable, Registry};
 use etcd_client::Error;
@@ -55,6 +55,28 @@ struct ClaimSpec {
     volume_name: String,
 }
 
+#[derive(Message, Deserialize)]
+struct StatefulSet {
+    #[prost(message, required, tag = "2")]
+    spec: SetSpec,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct SetSpec {
+    #[prost(int32, tag = "1")]
+    replicas: i32,
+    #[prost(message, required, tag = "10")]
+    persistent_volume_claim_retention_policy: ClaimRetention,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ClaimRetention {
+    #[prost(string, tag = "2")]
+    when_scaled: String,
+}
+
 /// Whether a write takes an existing object away, by deleting or replacing it.
 pub(super) fn removes(write: &Difference) -> bool {
     match (&write.wanted.pair, &write.seen) {
@@ -76,13 +98,32 @@ pub(super) fn changes_owners(update: &Difference) -> bool {
     seen.is_some_and(|seen| owners(&seen.value) != owners(&update.value()))
 }
 
-/// Whether an earlier version of the object, such as one with fewer replicas, can make its
-/// controller delete claims.
-pub(super) fn manages_claims(path: &ObjectPath<'_>) -> bool {
+/// Whether an update can make the object's controller delete claims. What an operator does with
+/// another specification is unknown.
+pub(super) fn may_shrink(update: &Difference, registry: &Registry) -> bool {
+    let Some((path, seen)) = registry.path(update.key()).zip(update.seen.as_ref()) else {
+        return false;
+    };
+    let values = [seen.value.clone(), update.value()];
+    if path.is_custom_resource() {
+        let spec = |value: Bytes| {
+            Some(
+                serde_json::from_slice::<serde_json::Value>(&value)
+                    .ok()?
+                    .get("spec")?
+                    .clone(),
+            )
+        };
+        return !matches!(values.map(spec), [Some(before), Some(after)] if before == after);
+    }
     path.resource == STATEFUL_SETS
-        || path
-            .group_and_plural()
-            .is_some_and(|(group, _)| !is_built_in(group))
+        && match values.map(|it| decode::<StatefulSet>(&it).map(|set| set.spec)) {
+            [Some(before), Some(after)] => {
+                after.replicas < before.replicas
+                    && after.persistent_volume_claim_retention_policy.when_scaled == "Delete"
+            }
+            _ => true,
+        }
 }
 
 /// The existing claims, as `NAMESPACE/NAME`, that Kubernetes may delete after the plan or after an
@@ -100,11 +141,7 @@ pub(super) fn endangered_by_owners(
         live.descendants(roots.filter_map(|it| live.position(it.key())))
     };
     let uprooted = below(&|it| removes(it) || changes_owners(it));
-    let rolled_back = below(&|it| {
-        registry
-            .path(it.key())
-            .is_some_and(|path| manages_claims(&path))
-    });
+    let rolled_back = below(&|it| may_shrink(it, registry));
     // A StatefulSet need not own its claims, which are named `TEMPLATE-SET-ORDINAL`.
     let mut sets = HashMap::<_, HashSet<_>>::new();
     for path in rolled_back
@@ -159,13 +196,29 @@ fn writes(plan: &RestorePlan, prefix: Bytes) -> impl Iterator<Item = &Difference
         .filter(move |it| it.is_write() && it.key().starts_with(&prefix))
 }
 
-/// The claims that the plan takes a volume from, and those for whose absence Kubernetes would
-/// delete a restored volume.
-pub(super) async fn endangered_by_volumes(
+/// What a plan does to volumes. Claims are named `NAMESPACE/NAME`.
+#[derive(Default)]
+pub(super) struct VolumeEffects {
+    /// Existing claims that it takes a volume from.
+    pub(super) unbound: BTreeSet<String>,
+    /// Volumes that Kubernetes would delete, because their claims will not exist.
+    pub(super) reclaimed: Vec<String>,
+    /// Claims that return without their volumes, or with ones whose storage was probably deleted.
+    pub(super) lost: BTreeSet<String>,
+}
+
+fn volume(value: Option<&Bytes>) -> VolumeSpec {
+    value
+        .and_then(|it| decode::<Volume>(it))
+        .unwrap_or_default()
+        .spec
+}
+
+pub(super) async fn effects(
     cluster: &impl Readable,
     plan: &RestorePlan,
     registry: &Registry,
-) -> Result<BTreeSet<String>, Error> {
+) -> Result<VolumeEffects, Error> {
     let name = |claim: &ClaimReference| format!("{}/{}", claim.namespace, claim.name);
     let will_exist = async |claim: &ClaimReference| {
         let value = resulting(
@@ -177,41 +230,44 @@ pub(super) async fn endangered_by_volumes(
         let is_it = |it: Metadata| it.uid == claim.uid && !it.is_terminating();
         Ok::<_, Error>(value.is_some_and(|value| Metadata::of(&value).is_none_or(is_it)))
     };
-    let mut endangered = BTreeSet::new();
-    for write in writes(plan, registry.key(VOLUMES)) {
-        let [before, after] = [&write.seen, &write.wanted.pair].map(|pair| {
-            let volume = pair.as_ref().and_then(|pair| decode::<Volume>(&pair.value));
-            volume.unwrap_or_default().spec
-        });
+    let (volumes, claims, mut effects) = (
+        registry.key(VOLUMES),
+        registry.key(CLAIMS),
+        VolumeEffects::default(),
+    );
+    let after_prefix =
+        |key: &Bytes, prefix: &Bytes| String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
+    for write in writes(plan, volumes.clone()) {
+        let [before, after] =
+            [&write.seen, &write.wanted.pair].map(|pair| volume(pair.as_ref().map(|it| &it.value)));
         let (bound, claim) = (&before.claim_ref, &after.claim_ref);
         if !bound.uid.is_empty() && bound.uid != claim.uid && will_exist(bound).await? {
-            endangered.insert(name(bound));
+            effects.unbound.insert(name(bound));
         }
-        let is_reclaimed =
-            !claim.uid.is_empty() && after.persistent_volume_reclaim_policy != "Retain";
-        if is_reclaimed && !will_exist(claim).await? {
-            endangered.insert(name(claim));
+        if claim.uid.is_empty() || after.persistent_volume_reclaim_policy == "Retain" {
+            continue;
+        }
+        if !will_exist(claim).await? {
+            effects.reclaimed.push(after_prefix(write.key(), &volumes));
+        } else if write.seen.is_none() {
+            effects.lost.insert(name(claim));
         }
     }
-    Ok(endangered)
-}
-
-/// The claims, as `NAMESPACE/NAME`, that return without their volumes.
-pub(super) async fn lost(
-    cluster: &impl Readable,
-    plan: &RestorePlan,
-    registry: &Registry,
-) -> Result<Vec<String>, Error> {
-    let (claims, mut lost) = (registry.key(CLAIMS), Vec::new());
     for write in writes(plan, claims.clone()).filter(|it| it.action == RestoreAction::Create) {
-        let volume = decode::<VolumeClaim>(&write.value())
+        let own = decode::<VolumeClaim>(&write.value())
             .unwrap_or_default()
             .spec
             .volume_name;
-        let key = registry.key(&format!("{VOLUMES}{volume}"));
-        if !volume.is_empty() && resulting(cluster, plan, &key).await?.is_none() {
-            lost.push(String::from_utf8_lossy(&write.key()[claims.len()..]).into_owned());
+        if own.is_empty() {
+            continue;
+        }
+        let value = resulting(cluster, plan, &registry.key(&format!("{VOLUMES}{own}"))).await?;
+        let bound = volume(value.as_ref()).claim_ref.uid;
+        let is_taken =
+            !bound.is_empty() && Metadata::of(&write.value()).is_some_and(|it| it.uid != bound);
+        if value.is_none() || is_taken {
+            effects.lost.insert(after_prefix(write.key(), &claims));
         }
     }
-    Ok(lost)
+    Ok(effects)
 }

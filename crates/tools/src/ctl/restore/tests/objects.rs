@@ -1,6 +1,7 @@
 //! Kubernetes' objects as kube-apiserver stores them, and the guards that need no controllers.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use prost::encoding::bytes::encode;
 use serde_json::json;
@@ -34,7 +35,7 @@ pub(super) fn protobuf(metadata: &[u8], spec: &[u8]) -> Vec<u8> {
 
 fn object(uid: &str, owner: Option<&str>, replicas: u32) -> String {
     let owners = Vec::from_iter(owner.map(|uid| json!({"apiVersion": "apps/v1", "uid": uid})));
-    json!({"metadata": {"uid": uid, "ownerReferences": owners}, "spec": {"replicas": replicas}})
+    json!({"metadata": {"uid": uid, "ownerReferences": owners}, "spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}})
         .to_string()
 }
 
@@ -279,12 +280,18 @@ async fn a_volume_stays_with_its_claim_and_a_claim_without_one_is_named() {
     it.put("persistentvolumes/v", volume(b"y", b"2", b"Retain"));
     assert_refused(
         &it.restore("persistentvolumes/", before).await,
-        "--allow-claim=a/x,a/y",
+        "would delete the volumes v with",
+    );
+    assert_refused(
+        &it.restore("persistentvolume", before).await,
+        "--allow-claim=a/y",
     );
     it.delete(&["persistentvolumeclaims/a/y", "persistentvolumes/v"]);
     let ran = it.restore("persistentvolumeclaims/", before).await;
-    assert!(ran.shown.contains("will be Lost: a/x"), "{}", ran.shown);
-    assert_written(&it.restore("", before).await, &["persistentvolumes/v"]);
+    assert!(ran.shown.contains("given to others: a/x"), "{}", ran.shown);
+    let ran = it.restore("", before).await;
+    assert_written(&ran, &["persistentvolumes/v"]);
+    assert!(ran.shown.contains("given to others: a/x"), "{}", ran.shown);
 }
 
 #[tokio::test(start_paused = true)]
@@ -348,14 +355,20 @@ async fn a_service_returns_with_its_endpoints_and_its_port_and_an_account_with_i
     it.put("serviceaccounts/a/robot", object("3", None, 0));
     it.put(
         "secrets/a/token",
-        json!({"metadata": {"uid": "4", "annotations": token}}).to_string(),
+        json!({"metadata": {"uid": "4", "annotations": token}, "type": "kubernetes.io/service-account-token"}).to_string(),
+    );
+    it.put(
+        "secrets/a/copy",
+        json!({"metadata": {"uid": "5", "annotations": token}}).to_string(),
     );
     it.delete(&[
         "services/specs/a/web",
         "services/endpoints/a/web",
         "serviceaccounts/a/robot",
         "secrets/a/token",
+        "secrets/a/copy",
     ]);
+    assert_written(&it.undelete("secrets/a/copy").await, &["secrets/a/copy"]);
     assert_written(
         &it.undelete("services/specs/a/web").await,
         &["services/endpoints/a/web", "services/specs/a/web"],
@@ -527,5 +540,72 @@ async fn an_undeletion_leaves_out_what_has_survived_or_had_another_cause() {
     assert_written(
         &it.undelete("deployments/a/web").await,
         &["deployments/a/web"],
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undo_ignores_a_later_status_and_leaves_a_spared_object_what_it_needs() {
+    let deployment = |uid: &str, generation: u32, config: &str, status: u32| {
+        json!({"metadata": {"uid": uid, "generation": generation}, "spec": {"config": config}, "status": status}).to_string()
+    };
+    for (generation, expected) in [
+        (
+            2,
+            &[
+                "deployments/a/web",
+                "replicasets/a/new",
+                "configmaps/a/conf-2",
+                "configmaps/a/conf",
+            ][..],
+        ),
+        (3, &["configmaps/a/conf"]),
+    ] {
+        let mut it = Stopped::new();
+        it.put("deployments/b/other", deployment("9", 1, "", 0));
+        let first = it.put("deployments/a/web", deployment("1", 1, "conf-1", 0)) + 1;
+        it.put("configmaps/a/conf-2", object("2", None, 0));
+        it.put("configmaps/a/conf", object("3", None, 0));
+        it.put("deployments/a/web", deployment("1", 2, "conf-2", 0));
+        it.put("deployments/b/other", deployment("9", 1, "", 1));
+        it.put("replicasets/a/new", object("4", Some("1"), 0));
+        let last = it.put("pods/a/new", object("5", Some("4"), 0));
+        it.put(
+            "deployments/a/web",
+            deployment("1", generation, "conf-2", 1),
+        );
+        let ran = it.undo(first, last).await;
+        assert_eq!(ran.result, Some(Ok(())));
+        let expected = expected
+            .iter()
+            .map(|path| format!("/registry/{path}").into());
+        assert_eq!(
+            BTreeSet::from_iter(ran.written),
+            BTreeSet::from_iter(expected),
+            "{}",
+            ran.shown
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_kubernetes_would_keep_is_restored_without_an_objection() {
+    let it = Stopped::new();
+    it.put("deployments/a/operator", object("1", None, 0));
+    let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "uid": "1"});
+    it.put(
+        "clusterroles/owned",
+        json!({"metadata": {"uid": "2", "ownerReferences": [owner]}}).to_string(),
+    );
+    let before = it.put("statefulsets/a/db", object("3", None, 2));
+    it.put(CLAIM, object("4", None, 0));
+    it.put("statefulsets/a/db", object("3", None, 1));
+    it.delete(&["clusterroles/owned"]);
+    assert_written(
+        &it.restore("clusterroles/", before).await,
+        &["clusterroles/owned"],
+    );
+    assert_written(
+        &it.restore("statefulsets/", before).await,
+        &["statefulsets/a/db"],
     );
 }
