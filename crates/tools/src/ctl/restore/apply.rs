@@ -85,10 +85,18 @@ pub(super) async fn apply(
     let waves = Vec::from_iter(waves);
     let others = differences.into_iter().flatten().filter(|it| it.is_write());
     write_all(cluster, others.rev().collect(), &count).await?;
-    for wave in waves {
-        let writes = stream::iter(wave).map(Ok);
-        let write = |difference| write_all(cluster, vec![difference], &count);
-        writes.try_for_each_concurrent(WRITES_MAX, write).await?;
+    let mut has_failed = false;
+    for mut wave in waves {
+        // An object that has kept its newer version may need what is to be deleted.
+        if has_failed && wave.iter().any(|it| !it.is_put()) {
+            break;
+        }
+        let writes = stream::iter(&mut wave).map(Ok);
+        let write = async |difference: &mut &mut Difference| {
+            write_all(cluster, vec![difference], &count).await
+        };
+        writes.try_for_each_concurrent(WRITES_MAX, &write).await?;
+        has_failed |= wave.iter().any(|it| it.status != WriteStatus::Done);
     }
     Ok(())
 }

@@ -30,9 +30,14 @@ impl Dialog for Terminal<'_> {
         }
         let mut text = report::difference(plan, self.options);
         if self.has_shown.replace(true) {
+            let paused = if plan.pauses_controllers {
+                ", and the controllers are now paused"
+            } else {
+                ""
+            };
             text.insert_str(
                 0,
-                "The controllers are now paused, but objects have changed until then. This is the new plan.\n",
+                &format!("Objects have changed meanwhile{paused}. This is the new plan.\n"),
             );
         }
         if self.is_json {

@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 
 use super::apply::{REPEAT, apply};
@@ -10,9 +11,9 @@ use super::kubernetes::hold::{Hold, HoldError};
 use super::kubernetes::object::{is_gone, is_object};
 use super::kubernetes::{allocations, guards, order, readability, services};
 use super::options::WriteOptions;
-use super::plan::{Difference, Planner, RestorePlan, WriteStatus};
+use super::plan::{Difference, Fingerprint, Planner, RestoreAction, RestorePlan, WriteStatus};
 use super::quotas;
-use crate::past::Writable;
+use crate::past::{Registry, Writable};
 use crate::progress;
 use etcd_base::pb::KeyValueFields;
 use etcd_cli::exit::Failure;
@@ -21,7 +22,7 @@ use etcd_client::Error;
 /// How long restarted controllers get to act before the final check. The namespace controller
 /// waits five seconds before it empties a terminating namespace.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
-/// How long the controllers are held for a second confirmation.
+/// How long a second confirmation may take, because the controllers may be held meanwhile.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 const ENCRYPTED_SERVICES: &str = "Encrypted services hide their node ports and cluster IPs: afterwards, look for duplicates with kubectl";
 
@@ -58,26 +59,19 @@ pub(super) async fn carry_out(
     }
     dialog.confirm(plan).await?;
     let Some(hold) = hold else {
+        compare_again(cluster, plan, options, dialog).await?;
+        if guards::needs_hold(plan, registry) && !options.are_controllers_stopped {
+            return Err(nothing_written(
+                &"objects were deleted or replaced meanwhile: repeat the command",
+            ));
+        }
         write(cluster, plan, options).await?;
         return Ok(mark_lost(cluster, plan, options).await?);
     };
     let waiting = progress::spinner("waiting for kube-controller-manager to stop");
     let held = hold.during(async {
         drop(waiting);
-        // Until now, the controllers may have deleted or changed more objects.
-        let confirmed = summary(plan);
-        Planner::new(cluster, &options.policy, plan)
-            .refresh()
-            .await?;
-        let objection = examine(cluster, plan, options).await?;
-        if objection.is_some() || summary(plan) != confirmed {
-            dialog.show(plan)?;
-            refuse(plan, objection)?;
-            let answer = tokio::time::timeout(ANSWER_TIME_MAX, dialog.confirm(plan)).await;
-            answer.map_err(|_| {
-                nothing_written(&"the controllers could not wait longer for an answer")
-            })??;
-        }
+        compare_again(cluster, plan, options, dialog).await?;
         write(cluster, plan, options).await
     });
     let held = Box::pin(held).await;
@@ -89,6 +83,41 @@ pub(super) async fn carry_out(
     }
     mark_lost(cluster, plan, options).await?;
     resumed.map_err(Failure::error)
+}
+
+/// Kubernetes' objects keep changing while the user reads the plan, and until the controllers have
+/// stopped. Asks again if more than a status has changed.
+async fn compare_again(
+    cluster: &impl Writable,
+    plan: &mut RestorePlan,
+    options: &WriteOptions,
+    dialog: &impl Dialog,
+) -> Result<(), Failure> {
+    let registry = &options.policy.registry;
+    if plan.count(|it| it.is_write() && registry.contains(it.key())) == 0 {
+        return Ok(());
+    }
+    let (confirmed, collected) = (summary(plan, registry), plan.collected.clone());
+    Planner::new(cluster, &options.policy, plan)
+        .refresh()
+        .await?;
+    let objection = examine(cluster, plan, options).await?;
+    let writes = summary(plan, registry);
+    let is_same = writes.len() == confirmed.len()
+        && writes.iter().zip(&confirmed).all(|(now, then)| {
+            (&now.0, now.1) == (&then.0, then.1)
+                && then
+                    .2
+                    .zip(now.2)
+                    .is_none_or(|(then, now)| then.is_current(now))
+        });
+    if is_same && objection.is_none() && plan.collected == collected {
+        return Ok(());
+    }
+    dialog.show(plan)?;
+    refuse(plan, objection)?;
+    let answer = tokio::time::timeout(ANSWER_TIME_MAX, dialog.confirm(plan)).await;
+    answer.map_err(|_| nothing_written(&"there was no answer within a minute"))?
 }
 
 /// Adjusts the plan to Kubernetes' rules. Returns why it must not be written.
@@ -139,10 +168,15 @@ pub(super) fn failed(plan: &RestorePlan, why: &dyn std::fmt::Display, advice: &s
 }
 
 /// What the user has agreed to.
-fn summary(plan: &RestorePlan) -> impl PartialEq + use<> {
+fn summary(
+    plan: &RestorePlan,
+    registry: &Registry,
+) -> Vec<(Bytes, RestoreAction, Option<Fingerprint>)> {
     let writes = plan.differences.iter().filter(|it| it.is_write());
-    let writes = writes.map(|it| (it.key().clone(), it.action, it.seen_revision()));
-    (Vec::from_iter(writes), plan.collected.clone())
+    let seen = |it: &Difference| Some(Fingerprint::of(it.key(), it.seen.as_ref()?, registry));
+    writes
+        .map(|it| (it.key().clone(), it.action, seen(it)))
+        .collect()
 }
 
 async fn write(

@@ -11,7 +11,8 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 
-use super::kubernetes::object::{intent, is_gone, is_object, is_terminating};
+use super::kubernetes::object::{is_gone, is_object, is_terminating};
+use super::kubernetes::status::{as_next, intent};
 use crate::past::{Registry, Selector, StateOrigin, Writable};
 use etcd_base::pb::KeyValueFields;
 use etcd_client::Error;
@@ -69,9 +70,8 @@ impl Fingerprint {
             revision: pair.mod_revision,
             content: hasher.finish(),
             intent: registry
-                .contains(key)
-                .then(|| intent(&pair.value))
-                .flatten(),
+                .path(key)
+                .and_then(|path| intent(&path, &pair.value)),
         }
     }
 
@@ -81,7 +81,7 @@ impl Fingerprint {
     }
 
     /// Whether nobody has changed a key since this version, except for an object's status.
-    fn is_current(self, current: Self) -> bool {
+    pub(super) fn is_current(self, current: Self) -> bool {
         self.is_like(current) && (self.revision == current.revision || self.intent.is_some())
     }
 }
@@ -135,15 +135,13 @@ pub(super) enum SkipReason {
     LeaseGone,
     /// It was changed again after the period that is undone.
     ChangedSince,
-    /// It belongs to an object that is spared, or is named by one.
-    Needed,
-    /// A pod that only its controller can replace safely.
+    /// Its controller creates and deletes such objects by itself.
     Controlled,
     /// Kubernetes was deleting it at the target.
     Terminating,
     /// Kubernetes would delete it, because of its owners, its namespace or its definition.
     Orphaned,
-    /// A namespace or a definition that would be deleted, but still has objects.
+    /// A namespace, a definition or a volume that would be deleted, but that objects still need.
     InUse,
     /// An encrypted object that was deleted together with another, and is presumed unrelated.
     OwnerUnknown,
@@ -175,6 +173,8 @@ pub(super) struct Difference {
     /// Its pair in the cluster. That has a value only if it is shown, or an object's.
     pub(super) seen: Option<KeyValueFields>,
     pub(super) seen_value_bytes: usize,
+    /// The value to write, if the object keeps its current status.
+    pub(super) merged: Option<Bytes>,
     pub(super) is_lease_gone: bool,
     pub(super) status: WriteStatus,
     /// The revision at which the cluster had the restored key.
@@ -188,8 +188,8 @@ impl Difference {
 
     /// The value to write.
     pub(super) fn value(&self) -> Bytes {
-        let pair = self.wanted.pair.as_ref();
-        pair.map_or_else(Bytes::new, |pair| pair.value.clone())
+        let wanted = self.wanted.pair.as_ref().map(|pair| &pair.value);
+        self.merged.as_ref().or(wanted).cloned().unwrap_or_default()
     }
 
     /// Its lease in the source; 0: none.
@@ -351,8 +351,19 @@ impl<'a, C: Writable> Planner<'a, C> {
                 | RestoreAction::Skip(SkipReason::ChangedSince)
         ) && (self.policy.shows_values
             || seen.as_ref().is_some_and(|it| is_object(&it.value)));
+        let updated = wanted
+            .pair
+            .as_ref()
+            .zip(seen.as_ref())
+            .filter(|_| action == RestoreAction::Update);
+        let merged = updated.and_then(|(pair, seen)| {
+            let path = self.policy.registry.path(&wanted.key)?;
+            let is_same = is_object(&pair.value) && !is_gone(pair, Some(seen));
+            is_same.then(|| as_next(&path, &pair.value, &seen.value))?
+        });
         self.plan.differences.push(Difference {
             wanted,
+            merged: merged.map(Bytes::from),
             action,
             seen_value_bytes: seen.as_ref().map_or(0, |it| it.value.len()),
             seen: seen.map(|it| detached(&it, if needs_value { &it.value } else { &[] })),
@@ -380,7 +391,10 @@ fn action(
         (Some(_), None) => Create,
         (Some(pair), Some(seen)) => {
             let lease = if is_lease_gone { 0 } else { pair.lease };
-            if seen.value == pair.value && seen.lease == lease {
+            let intent = |value| intent(&policy.registry.path(&wanted.key)?, value);
+            let has_same_intent =
+                || intent(&pair.value).is_some_and(|it| Some(it) == intent(&seen.value));
+            if seen.lease == lease && (seen.value == pair.value || has_same_intent()) {
                 return Unchanged;
             }
             Update

@@ -92,6 +92,7 @@ mod tests {
             seen: seen_value_bytes.map(pair),
             seen_value_bytes: seen_value_bytes.unwrap_or(0),
             written_revision: 0,
+            merged: None,
             is_lease_gone: false,
             status: WriteStatus::Pending,
         };

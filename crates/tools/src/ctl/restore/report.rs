@@ -46,16 +46,11 @@ const FAILURES: [(WriteStatus, &str, &str); 4] = [
 ];
 
 /// The reasons for leaving a key out: its name in JSON, and the heading.
-const SKIPS: [(SkipReason, &str, &str); 9] = [
-    (
-        SkipReason::Needed,
-        "needed",
-        "to spare, because a spared object owns or names it",
-    ),
+const SKIPS: [(SkipReason, &str, &str); 8] = [
     (
         SkipReason::Controlled,
         "controlled",
-        "to leave to its controller, which stops a pod before it replaces it",
+        "to leave to the controller of the owner",
     ),
     (
         SkipReason::LeaseGone,
@@ -80,7 +75,7 @@ const SKIPS: [(SkipReason, &str, &str); 9] = [
     (
         SkipReason::InUse,
         "in_use",
-        "to spare, because other objects still need this namespace or definition",
+        "to spare, because other objects still need it",
     ),
     (
         SkipReason::OwnerUnknown,
@@ -167,8 +162,11 @@ fn entry(difference: &Difference, shows_values: bool) -> String {
         let _ = write!(entry, " (lease {:016x})", difference.lease());
     }
     if shows_values && difference.is_write() {
-        let [from, to] = [&difference.seen, &difference.wanted.pair]
-            .map(|pair| pair.as_ref().map(|it| &it.value[..]));
+        let (from, to) = (
+            difference.seen.as_ref().map(|it| &it.value[..]),
+            difference.value(),
+        );
+        let to = difference.is_put().then_some(&to[..]);
         for line in decode::difference(from, to).lines() {
             let _ = write!(entry, "\n      {line}");
         }
@@ -206,16 +204,16 @@ pub(super) fn result(plan: &RestorePlan) -> String {
 pub(super) fn shortfall(plan: &RestorePlan, options: &WriteOptions) -> Option<String> {
     let failed =
         FAILURES.map(|(status, why, advice)| (plan.count(|it| it.status == status), why, advice));
-    // Some pod is shutting down at any moment.
+    // Some pod is shutting down at any moment, perhaps with an ephemeral volume.
     let registry = &options.policy.registry;
-    let is_pod = |it: &Difference| {
+    let is_routine = |it: &Difference| {
         registry
             .path(it.key())
-            .is_some_and(|path| path.resource == "pods/")
+            .is_some_and(|path| ["pods/", "persistentvolumes/"].contains(&path.resource))
     };
     let has_other = plan.writes() > 0 || plan.unchanged() > 0;
     let doomed = |reason| {
-        plan.count(|it| it.action == RestoreAction::Skip(reason) && !(is_pod(it) && has_other))
+        plan.count(|it| it.action == RestoreAction::Skip(reason) && !(is_routine(it) && has_other))
     };
     let doomed = [
         (
@@ -324,12 +322,17 @@ pub(super) fn json(plan: &RestorePlan, options: &WriteOptions) -> Result<(), Fai
             entry["reason"] = json!(name);
         }
         if options.policy.shows_values && difference.is_write() {
-            for (name, pair) in [
-                ("value", &difference.wanted.pair),
-                ("current_value", &difference.seen),
-            ] {
-                entry[name] = json!(pair.as_ref().map(|it| STANDARD.encode(&it.value)));
-            }
+            entry["value"] = json!(
+                difference
+                    .is_put()
+                    .then(|| STANDARD.encode(difference.value()))
+            );
+            entry["current_value"] = json!(
+                difference
+                    .seen
+                    .as_ref()
+                    .map(|it| STANDARD.encode(&it.value))
+            );
         }
         write!(out, "{}{entry}", std::mem::replace(&mut separator, ","))?;
     }

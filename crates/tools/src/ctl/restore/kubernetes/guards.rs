@@ -8,8 +8,8 @@ use super::super::plan::{Difference, RestoreAction, RestorePlan, SkipReason};
 use super::graph::{self, Graph, Node, SYSTEM_NAMESPACE};
 use super::hold::lease_key;
 use super::object::{is_gone, is_object, is_terminating};
-use super::sparing;
 use super::volumes::{self, changes_owners, may_shrink, removes};
+use super::workloads;
 use crate::past::{Readable, Registry};
 use etcd_base::go::escape_controls;
 use etcd_client::{Error, text};
@@ -57,16 +57,27 @@ pub(in crate::ctl::restore) async fn examine(
             object.action = RestoreAction::Skip(SkipReason::Terminating);
         }
     }
-    sparing::spare(plan, registry);
+
     let mut endangered = BTreeSet::new();
     if let Some(namespaces) = affected(plan, registry) {
         let is_everywhere = namespaces.contains("");
         let live = graph::read(cluster, registry, (!is_everywhere).then_some(&namespaces));
         let live = Graph::new(registry, live.await?);
+        workloads::leave_to_controllers(&live, plan, registry);
         foresee(&live, plan, registry);
         endangered = volumes::endangered_by_owners(&live, plan, registry);
     }
     let effects = volumes::effects(cluster, plan, registry).await?;
+    for (key, reason) in effects.skipped {
+        if let Ok(at) = plan.differences.binary_search_by(|it| it.key().cmp(&key)) {
+            plan.differences[at].action = RestoreAction::Skip(reason);
+        }
+    }
+    if let Some(objection) = workloads::half_undone(plan, registry) {
+        return Ok(Some(objection));
+    }
+    plan.cautions
+        .extend(workloads::stuck_rollout(plan, registry));
     plan.cautions.extend((!effects.lost.is_empty()).then(|| {
         format!("The data of these claims is probably gone, because their volumes were deleted or given to others: {}", listed(effects.lost))
     }));
@@ -120,6 +131,7 @@ fn affected(plan: &RestorePlan, registry: &Registry) -> Option<BTreeSet<String>>
         };
 
         let is_contained = write.action == RestoreAction::Update
+            && !workloads::may_be_derived(&path)
             && !brings_back(write)
             && !may_shrink(write, registry)
             && !changes_owners(write);

@@ -6,6 +6,7 @@
 //!   dependents whenever it meets them. So the controllers are restarted, and held back, while
 //!   objects return.
 //! * Operators keep running, and create what they miss. So dependents are written first.
+//! * An object that still exists keeps its status, and its controller keeps its pods.
 //! * Nothing is written that Kubernetes would delete at once, or that endangers a volume.
 
 pub(super) mod allocations;
@@ -18,5 +19,6 @@ pub(super) mod object;
 pub(super) mod order;
 pub(super) mod readability;
 pub(super) mod services;
-mod sparing;
+pub(super) mod status;
 mod volumes;
+mod workloads;

@@ -4,7 +4,6 @@
 //! value.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hasher};
 
 use prost::Message;
 use serde::Deserialize;
@@ -36,17 +35,10 @@ struct Object {
 pub(in crate::ctl::restore) struct Metadata {
     #[prost(string, tag = "5")]
     pub(super) uid: String,
-    /// Counts the changes of its specification; 0: its kind has no such count.
-    #[prost(int64, tag = "7")]
-    generation: i64,
     #[prost(message, optional, tag = "9")]
     deletion_timestamp: Option<Present>,
     #[prost(message, repeated, tag = "13")]
     pub(super) owner_references: Vec<OwnerReference>,
-    #[prost(string, repeated, tag = "14")]
-    finalizers: Vec<String>,
-    #[prost(btree_map = "string, string", tag = "11")]
-    labels: BTreeMap<String, String>,
     #[prost(btree_map = "string, string", tag = "12")]
     annotations: BTreeMap<String, String>,
 }
@@ -91,11 +83,11 @@ pub(super) fn decode<T: Message + Default + DeserializeOwned>(value: &[u8]) -> O
 }
 
 impl Metadata {
-    /// Without labels and annotations. `None`: the value is opaque. Of a value that is no object,
-    /// the metadata is empty.
+    /// Without annotations. `None`: the value is opaque. Of a value that is no object, the metadata
+    /// is empty.
     pub(in crate::ctl::restore) fn of(value: &[u8]) -> Option<Self> {
         let mut metadata = decode::<Object>(value)?.metadata.unwrap_or_default();
-        metadata.labels.clear();
+
         // The secret with a token is deleted with its service account, like a dependent.
         let mut annotations = std::mem::take(&mut metadata.annotations);
         let mut account =
@@ -118,17 +110,6 @@ impl Metadata {
     pub(super) fn is_terminating(&self) -> bool {
         self.deletion_timestamp.is_some()
     }
-}
-
-/// A hash of an object that a change of its status does not change. `None`: its kind does not
-/// allow that.
-pub(in crate::ctl::restore) fn intent(value: &[u8]) -> Option<u64> {
-    let metadata = decode::<Object>(value)?
-        .metadata
-        .filter(|it| it.generation != 0)?;
-    let mut hasher = DefaultHasher::new();
-    hasher.write(&metadata.encode_to_vec());
-    Some(hasher.finish())
 }
 
 /// Whether Kubernetes has written a value. Other applications use the prefix `/registry/` too.

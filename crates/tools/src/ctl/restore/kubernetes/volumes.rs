@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde::Deserialize;
 
-use super::super::plan::{Difference, RestoreAction, RestorePlan};
+use super::super::plan::{Difference, RestoreAction, RestorePlan, SkipReason};
 use super::graph::Graph;
 use super::object::{Metadata, decode, is_same};
 use crate::past::{ObjectPath, Readable, Registry};
@@ -203,6 +203,8 @@ pub(super) struct VolumeEffects {
     pub(super) unbound: BTreeSet<String>,
     /// Volumes that Kubernetes would delete, because their claims will not exist.
     pub(super) reclaimed: Vec<String>,
+    /// The writes of volumes that are pointless or harmful, with the reason for skipping them.
+    pub(super) skipped: Vec<(Bytes, SkipReason)>,
     /// Claims that return without their volumes, or with ones whose storage was probably deleted.
     pub(super) lost: BTreeSet<String>,
 }
@@ -242,15 +244,24 @@ pub(super) async fn effects(
             [&write.seen, &write.wanted.pair].map(|pair| volume(pair.as_ref().map(|it| &it.value)));
         let (bound, claim) = (&before.claim_ref, &after.claim_ref);
         if !bound.uid.is_empty() && bound.uid != claim.uid && will_exist(bound).await? {
-            effects.unbound.insert(name(bound));
+            if write.is_put() {
+                effects.unbound.insert(name(bound));
+            } else {
+                effects
+                    .skipped
+                    .push((write.key().clone(), SkipReason::InUse));
+            }
         }
         if claim.uid.is_empty() || after.persistent_volume_reclaim_policy == "Retain" {
             continue;
         }
-        if !will_exist(claim).await? {
-            effects.reclaimed.push(after_prefix(write.key(), &volumes));
-        } else if write.seen.is_none() {
-            effects.lost.insert(name(claim));
+        match (will_exist(claim).await?, &write.seen) {
+            (true, Some(_)) => {}
+            (true, None) => drop(effects.lost.insert(name(claim))),
+            (false, Some(_)) => effects.reclaimed.push(after_prefix(write.key(), &volumes)),
+            (false, None) => effects
+                .skipped
+                .push((write.key().clone(), SkipReason::Orphaned)),
         }
     }
     for write in writes(plan, claims.clone()).filter(|it| it.action == RestoreAction::Create) {

@@ -1,7 +1,6 @@
 //! Kubernetes' objects as kube-apiserver stores them, and the guards that need no controllers.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 
 use prost::encoding::bytes::encode;
 use serde_json::json;
@@ -425,7 +424,7 @@ async fn an_undo_spares_what_later_objects_need_and_lists_what_goes_with_its_own
     let ran = it.undo(first, last).await;
     assert_written(&ran, &["deployments/a/web", "replicasets/a/web"]);
     for expected in [
-        "definition:\n  ! \"/registry/namespaces/a\"",
+        "need it:\n  ! \"/registry/namespaces/a\"",
         "is gone:\n  - \"/registry/pods/a/web\"",
     ] {
         assert!(ran.shown.contains(expected), "{}", ran.shown);
@@ -544,47 +543,68 @@ async fn an_undeletion_leaves_out_what_has_survived_or_had_another_cause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_undo_ignores_a_later_status_and_leaves_a_spared_object_what_it_needs() {
-    let deployment = |uid: &str, generation: u32, config: &str, status: u32| {
-        json!({"metadata": {"uid": uid, "generation": generation}, "spec": {"config": config}, "status": status}).to_string()
+async fn an_undo_keeps_the_status_of_a_workload_and_leaves_its_pods_to_it() {
+    let in_json = |generation: u8, config: &str, status: &str| {
+        let object = json!({"metadata": {"uid": "1", "generation": generation}, "spec": config, "status": status});
+        object.to_string().into_bytes()
     };
-    for (generation, expected) in [
-        (
-            2,
-            &[
-                "deployments/a/web",
-                "replicasets/a/new",
-                "configmaps/a/conf-2",
-                "configmaps/a/conf",
-            ][..],
-        ),
-        (3, &["configmaps/a/conf"]),
-    ] {
+    let in_protobuf = |generation: u8, config: &str, status: &str| {
+        let metadata = [&message(&[(5, b"1")])[..], &[7 << 3, generation]].concat();
+        let object = message(&[
+            (1, &metadata),
+            (2, config.as_bytes()),
+            (3, status.as_bytes()),
+        ]);
+        [b"k8s\0", &message(&[(2, &object)])[..]].concat()
+    };
+    for deployment in [in_json, in_protobuf] {
         let mut it = Stopped::new();
-        it.put("deployments/b/other", deployment("9", 1, "", 0));
-        let first = it.put("deployments/a/web", deployment("1", 1, "conf-1", 0)) + 1;
-        it.put("configmaps/a/conf-2", object("2", None, 0));
-        it.put("configmaps/a/conf", object("3", None, 0));
-        it.put("deployments/a/web", deployment("1", 2, "conf-2", 0));
-        it.put("deployments/b/other", deployment("9", 1, "", 1));
-        it.put("replicasets/a/new", object("4", Some("1"), 0));
-        let last = it.put("pods/a/new", object("5", Some("4"), 0));
+        it.put("replicasets/a/old", object("2", Some("1"), 1));
+        it.put("pods/a/old", object("3", Some("2"), 0));
+        it.put("deployments/a/web", deployment(1, "old", "first"));
+        let first = it.put("configmaps/a/new", object("4", None, 0));
+        it.put("deployments/a/web", deployment(2, "new", "first"));
+        it.put("replicasets/a/new", object("5", Some("1"), 1));
+        it.put("pods/a/new", object("6", Some("5"), 0));
         it.put(
-            "deployments/a/web",
-            deployment("1", generation, "conf-2", 1),
+            "persistentvolumeclaims/a/ephemeral",
+            object("7", Some("6"), 0),
         );
-        let ran = it.undo(first, last).await;
-        assert_eq!(ran.result, Some(Ok(())));
-        let expected = expected
-            .iter()
-            .map(|path| format!("/registry/{path}").into());
+        it.put("replicasets/a/old", object("2", Some("1"), 0));
+        let last = it.delete(&["pods/a/old"]);
+        let scaled = it.put("deployments/a/web", deployment(3, "scaled", "first"));
+        assert_refused(
+            &it.undo(first, last).await,
+            &format!("last at revision {scaled}"),
+        );
+
+        it.put("deployments/a/web", deployment(3, "scaled", "later"));
+        assert_written(
+            &it.undo(first, scaled).await,
+            &["deployments/a/web", "configmaps/a/new"],
+        );
+        let keys = it.cluster.borrow().keys();
         assert_eq!(
-            BTreeSet::from_iter(ran.written),
-            BTreeSet::from_iter(expected),
-            "{}",
-            ran.shown
+            keys[&b"/registry/deployments/a/web"[..]].value,
+            deployment(4, "old", "later")
         );
+        assert_written(&it.undo(first, scaled).await, &[]);
+
+        // As by an edited import, which leaves the generation as it is.
+        let edited = it.put("deployments/a/web", deployment(4, "edited", "later"));
+        assert_written(&it.undo(edited, edited).await, &["deployments/a/web"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_deleted_once_an_object_has_kept_its_newer_version() {
+    let mut it = Stopped::new();
+    it.put("deployments/a/web", object("1", None, 1));
+    let first = it.put("configmaps/a/new", object("2", None, 0));
+    let last = it.put("deployments/a/web", object("1", None, 2));
+    // It fits the deletion, but not the update.
+    it.cluster.borrow_mut().request_bytes_max = 100;
+    assert_refused(&it.undo(first, last).await, "too large");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,122 @@
+//! A workload that still exists returns to an earlier state as with `kubectl rollout undo`: the
+//! plan writes what users specify, and its controller replaces the pods in due order.
+
+use std::collections::HashSet;
+
+use memchr::memmem;
+
+use super::super::plan::{Difference, Precondition, RestoreAction, RestorePlan, SkipReason};
+use super::graph::Graph;
+use super::object::Metadata;
+use super::volumes::removes;
+use crate::past::{ObjectPath, Registry};
+use etcd_base::go::quote;
+
+/// What controllers create for the objects that own them.
+const DERIVED: [&str; 5] = [
+    "pods/",
+    "replicasets/",
+    "controllerrevisions/",
+    "jobs/",
+    "endpointslices/",
+];
+const WORKLOADS: [&str; 4] = ["deployments/", "statefulsets/", "daemonsets/", "cronjobs/"];
+/// The labels and annotations with which the controller marks the endpoints that it writes.
+const ENDPOINTS_MARK: &[u8] = b"endpoints.kubernetes.io/";
+
+/// The metadata of the current object and of the wanted one, as far as they are readable.
+fn versions(write: &Difference) -> impl Iterator<Item = Metadata> {
+    let pairs = write.seen.iter().chain(&write.wanted.pair);
+    pairs.filter_map(|pair| Metadata::of(&pair.value))
+}
+
+pub(super) fn may_be_derived(path: &ObjectPath<'_>) -> bool {
+    DERIVED.contains(&path.resource) || path.resource == "services/endpoints/"
+}
+
+/// Takes out of the plan what belongs to a controller whose object stays.
+pub(super) fn leave_to_controllers(live: &Graph, plan: &mut RestorePlan, registry: &Registry) {
+    let lasting = live.nodes.iter().zip(live.doomed());
+    let lasting = lasting
+        .filter(|(node, is_doomed)| !is_doomed && !plan.find(&node.key).is_some_and(removes));
+    let lasting = Vec::from_iter(lasting.map(|(node, _)| node));
+    let keys = HashSet::<&[u8]>::from_iter(lasting.iter().map(|node| &node.key[..]));
+    let uids = lasting
+        .iter()
+        .filter_map(|node| Some(node.metadata.as_ref()?.uid.as_str()));
+    let (uids, mut left) = (HashSet::<&str>::from_iter(uids), HashSet::new());
+    // Each round reaches one more level of dependents.
+    loop {
+        let before = plan.writes();
+        for write in plan.differences.iter_mut().filter(|it| it.is_write()) {
+            let Some(path) = registry.path(write.key()) else {
+                continue;
+            };
+            let owners = Vec::from_iter(
+                versions(write)
+                    .flat_map(|it| it.owner_references)
+                    .map(|it| it.uid),
+            );
+            let is_derived = if DERIVED.contains(&path.resource) {
+                owners.iter().any(|uid| uids.contains(uid.as_str()))
+            } else {
+                let service =
+                    || registry.key(&format!("services/specs/{}/{}", path.namespace, path.name));
+                let mut values = write.seen.iter().map(|it| &it.value);
+                may_be_derived(&path)
+                    && values.any(|it| memmem::find(it, ENDPOINTS_MARK).is_some())
+                    && keys.contains(&service()[..])
+            };
+            // A write gives a pod no time to stop, so its successor could run beside it.
+            let ends_pod = path.resource == "pods/" && removes(write) && !owners.is_empty();
+            let is_undeleted = write.wanted.precondition == Precondition::Gone;
+            if ends_pod
+                || is_derived && !is_undeleted
+                || owners.iter().any(|uid| left.contains(uid))
+            {
+                left.extend(versions(write).map(|it| it.uid));
+                write.action = RestoreAction::Skip(SkipReason::Controlled);
+            }
+        }
+        if plan.writes() == before {
+            return;
+        }
+    }
+}
+
+/// Why an undo must not be written: it spares a workload, but reverts what that may depend on.
+pub(super) fn half_undone(plan: &RestorePlan, registry: &Registry) -> Option<String> {
+    let writes = plan.differences.iter().filter(|it| it.is_write());
+    let namespaces = HashSet::<&str>::from_iter(
+        writes.filter_map(|it| Some(registry.path(it.key())?.namespace)),
+    );
+    let mut spared = plan
+        .differences
+        .iter()
+        .filter(|it| it.action == RestoreAction::Skip(SkipReason::ChangedSince));
+    let workload = spared.find(|it| {
+        let path = registry
+            .path(it.key())
+            .filter(|path| !path.namespace.is_empty() && namespaces.contains(path.namespace));
+        path.is_some_and(|path| WORKLOADS.contains(&path.resource) || path.is_custom_resource())
+            && it.seen.is_some()
+            && versions(it).all(|it| it.owner_references.is_empty())
+    })?;
+    Some(format!(
+        "{} was changed again, last at revision {}, and may need the other objects as they are: extend the period to that revision, or select those objects by name",
+        quote(workload.key()),
+        workload.seen_revision()
+    ))
+}
+
+/// The advice for a plan that changes a StatefulSet.
+pub(super) fn stuck_rollout(plan: &RestorePlan, registry: &Registry) -> Option<String> {
+    let sets = registry.key("statefulsets/");
+    let mut updates = plan
+        .differences
+        .iter()
+        .filter(|it| it.action == RestoreAction::Update);
+    updates.any(|it| it.key().starts_with(&sets)).then(|| {
+        "A StatefulSet replaces no pod while one is not ready: afterwards, delete such pods with kubectl".to_owned()
+    })
+}
