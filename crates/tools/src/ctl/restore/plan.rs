@@ -233,6 +233,8 @@ pub(super) struct RestorePlan {
     pub(super) differences: Vec<Difference>,
     /// Number of keys that need no write, and are not tracked.
     untracked: usize,
+    /// Number of unchanged objects whose status or generation differs from that in the source.
+    pub(super) kept_statuses: usize,
     /// The selectors for which the source has no key.
     pub(super) empty: Vec<Selector>,
     /// Other objects that Kubernetes will delete, because the plan takes their owners away.
@@ -252,6 +254,7 @@ impl RestorePlan {
             pin: None,
             differences: Vec::new(),
             untracked: 0,
+            kept_statuses: 0,
             empty: Vec::new(),
             collected: Vec::new(),
             pauses_controllers: false,
@@ -344,6 +347,15 @@ impl<'a, C: Writable> Planner<'a, C> {
             self.plan.untracked += 1;
             return Ok(());
         }
+        let pairs = wanted.pair.as_ref().zip(seen.as_ref());
+        if action == RestoreAction::Unchanged
+            && let Some((pair, seen)) = pairs
+            && pair.value != seen.value
+        {
+            let [pair, seen] =
+                [pair, seen].map(|it| Fingerprint::of(&wanted.key, it, &self.policy.registry));
+            self.plan.kept_statuses += usize::from(pair.is_like(seen));
+        }
         let needs_value = matches!(
             action,
             RestoreAction::Update
@@ -351,11 +363,7 @@ impl<'a, C: Writable> Planner<'a, C> {
                 | RestoreAction::Skip(SkipReason::ChangedSince)
         ) && (self.policy.shows_values
             || seen.as_ref().is_some_and(|it| is_object(&it.value)));
-        let updated = wanted
-            .pair
-            .as_ref()
-            .zip(seen.as_ref())
-            .filter(|_| action == RestoreAction::Update);
+        let updated = pairs.filter(|_| action == RestoreAction::Update);
         let merged = updated.and_then(|(pair, seen)| {
             let path = self.policy.registry.path(&wanted.key)?;
             let is_same = is_object(&pair.value) && !is_gone(pair, Some(seen));

@@ -145,6 +145,13 @@ pub(super) fn difference(plan: &RestorePlan, options: &WriteOptions) -> String {
         shows_values,
     );
     let _ = writeln!(out, "{} unchanged", counted(plan.unchanged(), "key"));
+    if plan.kept_statuses > 0 {
+        let objects = counted(plan.kept_statuses, "object");
+        let _ = writeln!(
+            out,
+            "That includes {objects} with another status or generation, which a restore does not change"
+        );
+    }
     for caution in &plan.cautions {
         let _ = writeln!(out, "{caution}");
     }

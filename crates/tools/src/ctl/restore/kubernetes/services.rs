@@ -26,6 +26,8 @@ struct Service {
 struct ServiceSpec {
     #[prost(message, repeated, tag = "1")]
     ports: Vec<ServicePort>,
+    #[prost(btree_map = "string, string", tag = "2")]
+    selector: BTreeMap<String, String>,
     #[prost(string, tag = "3")]
     #[serde(rename = "clusterIP")]
     cluster_ip: String,
@@ -41,6 +43,14 @@ struct ServiceSpec {
 struct ServicePort {
     #[prost(int32, tag = "5")]
     node_port: i32,
+}
+
+/// Whether a write leaves a service without a selector, so that no controller keeps its endpoints.
+pub(super) fn has_manual_endpoints(write: &Difference, registry: &Registry) -> bool {
+    write.is_put()
+        && write.key().starts_with(&registry.key(SERVICES))
+        && decode::<Service>(&write.value())
+            .is_some_and(|it| it.spec.unwrap_or_default().selector.is_empty())
 }
 
 /// The node ports and cluster IPs of a service. An encrypted one shows none.

@@ -8,6 +8,7 @@ use memchr::memmem;
 use super::super::plan::{Difference, Precondition, RestoreAction, RestorePlan, SkipReason};
 use super::graph::Graph;
 use super::object::Metadata;
+use super::services::has_manual_endpoints;
 use super::volumes::removes;
 use crate::past::{ObjectPath, Registry};
 use etcd_base::go::quote;
@@ -36,9 +37,10 @@ pub(super) fn may_be_derived(path: &ObjectPath<'_>) -> bool {
 
 /// Takes out of the plan what belongs to a controller whose object stays.
 pub(super) fn leave_to_controllers(live: &Graph, plan: &mut RestorePlan, registry: &Registry) {
+    let ends_control = |it: &Difference| removes(it) || has_manual_endpoints(it, registry);
     let lasting = live.nodes.iter().zip(live.doomed());
     let lasting = lasting
-        .filter(|(node, is_doomed)| !is_doomed && !plan.find(&node.key).is_some_and(removes));
+        .filter(|(node, is_doomed)| !is_doomed && !plan.find(&node.key).is_some_and(ends_control));
     let lasting = Vec::from_iter(lasting.map(|(node, _)| node));
     let keys = HashSet::<&[u8]>::from_iter(lasting.iter().map(|node| &node.key[..]));
     let uids = lasting
@@ -98,9 +100,12 @@ pub(super) fn half_undone(plan: &RestorePlan, registry: &Registry) -> Option<Str
         let path = registry
             .path(it.key())
             .filter(|path| !path.namespace.is_empty() && namespaces.contains(path.namespace));
-        path.is_some_and(|path| WORKLOADS.contains(&path.resource) || path.is_custom_resource())
-            && it.seen.is_some()
-            && versions(it).all(|it| it.owner_references.is_empty())
+        let is_standalone = |path: &ObjectPath<'_>| {
+            (DERIVED.contains(&path.resource) || path.is_custom_resource())
+                && versions(it).all(|it| it.owner_references.is_empty())
+        };
+        it.seen.is_some()
+            && path.is_some_and(|path| WORKLOADS.contains(&path.resource) || is_standalone(&path))
     })?;
     Some(format!(
         "{} was changed again, last at revision {}, and may need the other objects as they are: extend the period to that revision, or select those objects by name",

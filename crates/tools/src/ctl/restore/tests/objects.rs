@@ -43,13 +43,13 @@ fn terminating(uid: &str) -> String {
 }
 
 /// A cluster whose controllers are stopped.
-struct Stopped {
-    cluster: RefCell<Model>,
+pub(super) struct Stopped {
+    pub(super) cluster: RefCell<Model>,
     options: WriteOptions,
 }
 
 impl Stopped {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let mut options = options();
         options.are_controllers_stopped = true;
         let cluster = RefCell::new(Model::new(0));
@@ -57,7 +57,7 @@ impl Stopped {
     }
 
     /// Returns the revision.
-    fn put(&self, path: &str, value: impl Into<Vec<u8>>) -> i64 {
+    pub(super) fn put(&self, path: &str, value: impl Into<Vec<u8>>) -> i64 {
         let model = &mut *self.cluster.borrow_mut();
         model.put(format!("/registry/{path}"), value.into(), 0);
         model.mvcc.revision()
@@ -76,7 +76,7 @@ impl Stopped {
         Selection::new(vec![selector], &self.options.policy.registry)
     }
 
-    async fn restore(&self, path: &str, revision: i64) -> Ran {
+    pub(super) async fn restore(&self, path: &str, revision: i64) -> Ran {
         let (source, policy) = (self.cluster.borrow().source(), &self.options.policy);
         let past = source
             .state(Target::Revision(revision), &[], "")
@@ -93,7 +93,7 @@ impl Stopped {
         run(&self.cluster, &mut plan.unwrap(), &self.options).await
     }
 
-    async fn undo(&mut self, first: i64, last: i64) -> Ran {
+    pub(super) async fn undo(&mut self, first: i64, last: i64) -> Ran {
         self.options.policy.deletes_newer = true;
         let (source, selection) = (self.cluster.borrow().source(), self.selection(""));
         let [since, until] = [first, last].map(|it| Some(Moment::Revision(it)));
@@ -126,7 +126,7 @@ impl Stopped {
 }
 
 #[track_caller]
-fn assert_refused(ran: &Ran, expected: &str) {
+pub(super) fn assert_refused(ran: &Ran, expected: &str) {
     let error = ran.result.clone().unwrap().unwrap_err();
     assert!(
         error.contains(expected) && ran.written.is_empty(),
@@ -136,7 +136,7 @@ fn assert_refused(ran: &Ran, expected: &str) {
 }
 
 #[track_caller]
-fn assert_written(ran: &Ran, expected: &[&str]) {
+pub(super) fn assert_written(ran: &Ran, expected: &[&str]) {
     assert_eq!(ran.result, Some(Ok(())), "{}", ran.shown);
     let paths = ran
         .written
