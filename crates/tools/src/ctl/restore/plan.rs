@@ -319,6 +319,7 @@ impl<'a, C: Writable> Planner<'a, C> {
 
     /// Compares Kubernetes' objects again.
     pub(super) async fn refresh(self) -> Result<(), Error> {
+        self.plan.kept_statuses = 0;
         let registry = &self.policy.registry;
         let objects = self
             .plan

@@ -64,6 +64,9 @@ pub(in crate::ctl::restore) async fn examine(
         let live = graph::read(cluster, registry, (!is_everywhere).then_some(&namespaces));
         let live = Graph::new(registry, live.await?);
         workloads::leave_to_controllers(&live, plan, registry);
+        if let Some(objection) = workloads::stale_endpoints(&live, plan, registry) {
+            return Ok(Some(objection));
+        }
         foresee(&live, plan, registry);
         endangered = volumes::endangered_by_owners(&live, plan, registry);
     }

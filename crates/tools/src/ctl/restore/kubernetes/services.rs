@@ -45,12 +45,21 @@ struct ServicePort {
     node_port: i32,
 }
 
-/// Whether a write leaves a service without a selector, so that no controller keeps its endpoints.
-pub(super) fn has_manual_endpoints(write: &Difference, registry: &Registry) -> bool {
+/// Whether a write takes the selector from a service, so that no controller keeps its endpoints.
+pub(super) fn removes_selector(write: &Difference, registry: &Registry) -> bool {
+    let has_selector = |value: &[u8]| {
+        Some(
+            !decode::<Service>(value)?
+                .spec
+                .unwrap_or_default()
+                .selector
+                .is_empty(),
+        )
+    };
     write.is_put()
         && write.key().starts_with(&registry.key(SERVICES))
-        && decode::<Service>(&write.value())
-            .is_some_and(|it| it.spec.unwrap_or_default().selector.is_empty())
+        && write.seen.as_ref().and_then(|it| has_selector(&it.value)) == Some(true)
+        && has_selector(&write.value()) == Some(false)
 }
 
 /// The node ports and cluster IPs of a service. An encrypted one shows none.

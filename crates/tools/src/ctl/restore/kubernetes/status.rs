@@ -9,7 +9,7 @@ use prost::Message;
 use prost::encoding::{bytes, message, uint64};
 use serde_json::{Map, Value};
 
-use super::object::{Envelope, PROTOBUF, is_object};
+use super::object::{Envelope, Metadata, PROTOBUF, is_object};
 use crate::past::ObjectPath;
 use etcd_base::pb::EncodedField;
 
@@ -22,11 +22,14 @@ const MANAGED_FIELDS: u32 = 17;
 
 /// In other built-in resources, that field is no status.
 #[rustfmt::skip]
-const WITH_STATUS: [&str; 19] = [
+const WITH_STATUS: [&str; 17] = [
     "controllers/", "cronjobs/", "daemonsets/", "deployments/", "horizontalpodautoscalers/", "ingress/", "jobs/", "minions/",
     "namespaces/", "persistentvolumeclaims/", "persistentvolumes/", "poddisruptionbudgets/", "pods/", "replicasets/",
-    "resourceclaims/", "resourcequotas/", "services/specs/", "statefulsets/", "volumeattachments/",
+    "resourcequotas/", "services/specs/", "statefulsets/",
 ];
+
+/// Their specification is immutable. The rest says what is in use, so all of it counts as status.
+const IMMUTABLE: [&str; 2] = ["resourceclaims/", "volumeattachments/"];
 
 /// The annotation in which Kubernetes counts an object's rollouts. If it went back, pods of an
 /// undone rollout would pass for those of the next one.
@@ -106,7 +109,11 @@ impl Parts {
 /// opaque, or no object.
 pub(in crate::ctl::restore) fn intent(path: &ObjectPath<'_>, value: &[u8]) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
-    if let Some(envelope) = value.strip_prefix(PROTOBUF) {
+    if IMMUTABLE.contains(&path.resource) {
+        let metadata = Metadata::of(value).filter(|it| !it.uid.is_empty())?;
+        hasher.write(metadata.uid.as_bytes());
+        hasher.write_u8(metadata.is_terminating().into());
+    } else if let Some(envelope) = value.strip_prefix(PROTOBUF) {
         let parts = Parts::of(path, envelope)?;
         hasher.write(&take(&parts.metadata, |it| it.number == MANAGED_FIELDS)?.0);
         hasher.write(&parts.body);

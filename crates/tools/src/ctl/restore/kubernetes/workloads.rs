@@ -8,7 +8,7 @@ use memchr::memmem;
 use super::super::plan::{Difference, Precondition, RestoreAction, RestorePlan, SkipReason};
 use super::graph::Graph;
 use super::object::Metadata;
-use super::services::has_manual_endpoints;
+use super::services::removes_selector;
 use super::volumes::removes;
 use crate::past::{ObjectPath, Registry};
 use etcd_base::go::quote;
@@ -37,7 +37,7 @@ pub(super) fn may_be_derived(path: &ObjectPath<'_>) -> bool {
 
 /// Takes out of the plan what belongs to a controller whose object stays.
 pub(super) fn leave_to_controllers(live: &Graph, plan: &mut RestorePlan, registry: &Registry) {
-    let ends_control = |it: &Difference| removes(it) || has_manual_endpoints(it, registry);
+    let ends_control = |it: &Difference| removes(it) || removes_selector(it, registry);
     let lasting = live.nodes.iter().zip(live.doomed());
     let lasting = lasting
         .filter(|(node, is_doomed)| !is_doomed && !plan.find(&node.key).is_some_and(ends_control));
@@ -84,6 +84,37 @@ pub(super) fn leave_to_controllers(live: &Graph, plan: &mut RestorePlan, registr
             return;
         }
     }
+}
+
+/// Why the plan must not be written: it takes the selector from a service, but spares a slice of
+/// the selected endpoints, which would then get traffic for good.
+pub(super) fn stale_endpoints(
+    live: &Graph,
+    plan: &RestorePlan,
+    registry: &Registry,
+) -> Option<String> {
+    let services = plan
+        .differences
+        .iter()
+        .filter(|it| removes_selector(it, registry));
+    let owned = services
+        .filter_map(|it| live.position(it.key()))
+        .flat_map(|at| &live.owned[at]);
+    let slices = registry.key("endpointslices/");
+    let slice = owned
+        .filter_map(|at| plan.find(&live.nodes[*at].key))
+        .find(|it| {
+            it.key().starts_with(&slices)
+                && matches!(
+                    it.action,
+                    RestoreAction::Keep | RestoreAction::Skip(SkipReason::ChangedSince)
+                )
+        })?;
+    Some(format!(
+        "{} would keep its endpoints, although its service loses the selector: add --delete-newer, or extend the period of --undo to revision {}",
+        quote(slice.key()),
+        slice.seen_revision()
+    ))
 }
 
 /// Why an undo must not be written: it spares a workload, but reverts what that may depend on.

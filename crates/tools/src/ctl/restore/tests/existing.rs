@@ -77,7 +77,7 @@ async fn the_stored_versions_of_a_definition_fit_its_specification() {
 async fn a_device_or_a_volume_stays_in_use() {
     for path in ["resourceclaims/a/gpu", "volumeattachments/disk"] {
         let with_status = |status: &[u8]| {
-            let object = message(&[(1, &message(&[(5, b"1")])), (3, status)]);
+            let object = message(&[(1, &message(&[(5, b"1"), (14, status)])), (3, status)]);
             [b"k8s\0", &message(&[(2, &object)])[..]].concat()
         };
         let it = Stopped::new();
@@ -97,8 +97,23 @@ async fn a_service_without_a_selector_gets_its_endpoints_back() {
     let selector = message(&[(2, &message(&[(1, b"app"), (2, b"db")]))]);
     let first = it.put(service, with_spec(&selector));
     let managed = protobuf(&message(&[(5, b"2")]), b"endpoints.kubernetes.io/");
-    let last = it.put(endpoints, managed);
-    assert_written(&it.undo(first, last).await, &[endpoints, service]);
+    it.put(endpoints, managed);
+    let slice = "endpointslices/a/db-x";
+    let owned = |address: u8| {
+        json!({"metadata": {"uid": "3", "ownerReferences": [{"apiVersion": "v1", "uid": "1"}]}, "endpoints": address}).to_string()
+    };
+    let last = it.put(slice, owned(1));
+    let remedy = "--delete-newer";
+    assert_refused(&it.restore("", first - 1).await, remedy);
+    let moved = it.put(slice, owned(2));
+    assert_refused(&it.undo(first, last).await, remedy);
+    assert_written(&it.undo(first, moved).await, &[endpoints, service, slice]);
+
+    // An operator's slice stays with it, because the service had no selector to lose.
+    let target = it.put(slice, owned(1));
+    it.put(slice, owned(2));
+    it.put(service, with_spec(&message(&[(3, b"None")])));
+    assert_written(&it.restore("", target).await, &[service]);
 }
 
 #[tokio::test(start_paused = true)]
