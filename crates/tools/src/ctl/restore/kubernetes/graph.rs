@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use bytes::Bytes;
 
 use super::object::{Metadata, OwnerReference};
+use super::services::lacks_selector;
 use crate::past::{ObjectPath, Pager, Readable, Registry, Selector};
 use etcd_base::pb::KeyValueFields;
 use etcd_client::Error;
@@ -20,11 +21,14 @@ pub(in crate::ctl::restore) struct Node {
     /// `None`: its value is opaque.
     pub(super) metadata: Option<Metadata>,
     pub(super) create_revision: i64,
+    /// It is a service without a selector.
+    pub(super) lacks_selector: bool,
 }
 
 impl Node {
     pub(in crate::ctl::restore) fn new(key: Bytes, pair: &KeyValueFields) -> Self {
         Self {
+            lacks_selector: lacks_selector(&key, &pair.value),
             key,
             metadata: Metadata::of(&pair.value),
             create_revision: pair.create_revision,

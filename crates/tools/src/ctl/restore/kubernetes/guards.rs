@@ -8,6 +8,7 @@ use super::super::plan::{Difference, RestoreAction, RestorePlan, SkipReason};
 use super::graph::{self, Graph, Node, SYSTEM_NAMESPACE};
 use super::hold::lease_key;
 use super::object::{is_gone, is_object, is_terminating};
+use super::services::lacks_selector;
 use super::volumes::{self, changes_owners, may_shrink, removes};
 use super::workloads;
 use crate::past::{Readable, Registry};
@@ -133,7 +134,10 @@ fn affected(plan: &RestorePlan, registry: &Registry) -> Option<BTreeSet<String>>
             continue;
         };
 
+        let loses_selector = lacks_selector(write.key(), &value)
+            && seen.is_some_and(|it| !lacks_selector(write.key(), it));
         let is_contained = write.action == RestoreAction::Update
+            && !loses_selector
             && !workloads::may_be_derived(&path)
             && !brings_back(write)
             && !may_shrink(write, registry)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use memchr::memmem;
 use prost::Message;
 use serde::Deserialize;
 
@@ -45,21 +46,11 @@ struct ServicePort {
     node_port: i32,
 }
 
-/// Whether a write takes the selector from a service, so that no controller keeps its endpoints.
-pub(super) fn removes_selector(write: &Difference, registry: &Registry) -> bool {
-    let has_selector = |value: &[u8]| {
-        Some(
-            !decode::<Service>(value)?
-                .spec
-                .unwrap_or_default()
-                .selector
-                .is_empty(),
-        )
-    };
-    write.is_put()
-        && write.key().starts_with(&registry.key(SERVICES))
-        && write.seen.as_ref().and_then(|it| has_selector(&it.value)) == Some(true)
-        && has_selector(&write.value()) == Some(false)
+/// Whether a pair is a service without a selector, whose endpoints no controller keeps.
+pub(super) fn lacks_selector(key: &[u8], value: &[u8]) -> bool {
+    memmem::find(key, SERVICES.as_bytes()).is_some()
+        && decode::<Service>(value)
+            .is_some_and(|it| it.spec.unwrap_or_default().selector.is_empty())
 }
 
 /// The node ports and cluster IPs of a service. An encrypted one shows none.

@@ -6,9 +6,9 @@ use std::collections::HashSet;
 use memchr::memmem;
 
 use super::super::plan::{Difference, Precondition, RestoreAction, RestorePlan, SkipReason};
-use super::graph::Graph;
+use super::graph::{Graph, Node};
 use super::object::Metadata;
-use super::services::removes_selector;
+use super::services::lacks_selector;
 use super::volumes::removes;
 use crate::past::{ObjectPath, Registry};
 use etcd_base::go::quote;
@@ -35,12 +35,22 @@ pub(super) fn may_be_derived(path: &ObjectPath<'_>) -> bool {
     DERIVED.contains(&path.resource) || path.resource == "services/endpoints/"
 }
 
+/// Whether an object is a service that has no selector after the plan.
+fn ends_without_selector(node: &Node, plan: &RestorePlan) -> bool {
+    let put = plan.find(&node.key).filter(|it| it.is_put());
+    put.map_or(node.lacks_selector, |it| {
+        lacks_selector(it.key(), &it.value())
+    })
+}
+
 /// Takes out of the plan what belongs to a controller whose object stays.
 pub(super) fn leave_to_controllers(live: &Graph, plan: &mut RestorePlan, registry: &Registry) {
-    let ends_control = |it: &Difference| removes(it) || removes_selector(it, registry);
     let lasting = live.nodes.iter().zip(live.doomed());
-    let lasting = lasting
-        .filter(|(node, is_doomed)| !is_doomed && !plan.find(&node.key).is_some_and(ends_control));
+    let lasting = lasting.filter(|(node, is_doomed)| {
+        !is_doomed
+            && !plan.find(&node.key).is_some_and(removes)
+            && !ends_without_selector(node, plan)
+    });
     let lasting = Vec::from_iter(lasting.map(|(node, _)| node));
     let keys = HashSet::<&[u8]>::from_iter(lasting.iter().map(|node| &node.key[..]));
     let uids = lasting
@@ -86,34 +96,42 @@ pub(super) fn leave_to_controllers(live: &Graph, plan: &mut RestorePlan, registr
     }
 }
 
-/// Why the plan must not be written: it takes the selector from a service, but spares a slice of
-/// the selected endpoints, which would then get traffic for good.
+/// Why the plan must not be written: it takes the selector from a service, but leaves endpoints
+/// that were selected, which would then get traffic for good.
 pub(super) fn stale_endpoints(
     live: &Graph,
     plan: &RestorePlan,
     registry: &Registry,
 ) -> Option<String> {
-    let services = plan
-        .differences
-        .iter()
-        .filter(|it| removes_selector(it, registry));
-    let owned = services
-        .filter_map(|it| live.position(it.key()))
-        .flat_map(|at| &live.owned[at]);
+    let is_left = |key: &[u8]| {
+        plan.find(key)
+            .is_none_or(|it| !it.is_write() && it.action != RestoreAction::Unchanged)
+    };
     let slices = registry.key("endpointslices/");
-    let slice = owned
-        .filter_map(|at| plan.find(&live.nodes[*at].key))
-        .find(|it| {
-            it.key().starts_with(&slices)
-                && matches!(
-                    it.action,
-                    RestoreAction::Keep | RestoreAction::Skip(SkipReason::ChangedSince)
-                )
-        })?;
+    let nodes = live.nodes.iter().zip(&live.owned);
+    let mut services = nodes.filter(|(node, _)| {
+        !node.lacks_selector
+            && ends_without_selector(node, plan)
+            && !plan.find(&node.key).is_some_and(removes)
+    });
+    let left = services.find_map(|(service, owned)| {
+        let path = registry.path(&service.key)?;
+        let endpoints = registry.key(&format!(
+            "services/endpoints/{}/{}",
+            path.namespace, path.name
+        ));
+        let owned = owned
+            .iter()
+            .copied()
+            .filter(|at| live.nodes[*at].key.starts_with(&slices));
+        let mut keys = owned
+            .chain(live.position(&endpoints))
+            .map(|at| &live.nodes[at].key);
+        keys.find(|key| is_left(key))
+    })?;
     Some(format!(
-        "{} would keep its endpoints, although its service loses the selector: add --delete-newer, or extend the period of --undo to revision {}",
-        quote(slice.key()),
-        slice.seen_revision()
+        "{} would keep its addresses, although its service loses the selector: select the service with its endpoints and slices, and restore them with --revision and --delete-newer",
+        quote(left)
     ))
 }
 

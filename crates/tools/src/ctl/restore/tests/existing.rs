@@ -96,8 +96,8 @@ async fn a_service_without_a_selector_gets_its_endpoints_back() {
     it.put(endpoints, protobuf(&message(&[(5, b"2")]), b"by hand"));
     let selector = message(&[(2, &message(&[(1, b"app"), (2, b"db")]))]);
     let first = it.put(service, with_spec(&selector));
-    let managed = protobuf(&message(&[(5, b"2")]), b"endpoints.kubernetes.io/");
-    it.put(endpoints, managed);
+    let managed = |mark: &[u8]| protobuf(&message(&[(5, b"2")]), mark);
+    it.put(endpoints, managed(b"endpoints.kubernetes.io/1"));
     let slice = "endpointslices/a/db-x";
     let owned = |address: u8| {
         json!({"metadata": {"uid": "3", "ownerReferences": [{"apiVersion": "v1", "uid": "1"}]}, "endpoints": address}).to_string()
@@ -105,15 +105,14 @@ async fn a_service_without_a_selector_gets_its_endpoints_back() {
     let last = it.put(slice, owned(1));
     let remedy = "--delete-newer";
     assert_refused(&it.restore("", first - 1).await, remedy);
-    let moved = it.put(slice, owned(2));
+    assert_refused(&it.undo(first, first).await, remedy);
+    let moved = it.put(endpoints, managed(b"endpoints.kubernetes.io/2"));
     assert_refused(&it.undo(first, last).await, remedy);
     assert_written(&it.undo(first, moved).await, &[endpoints, service, slice]);
 
-    // An operator's slice stays with it, because the service had no selector to lose.
-    let target = it.put(slice, owned(1));
-    it.put(slice, owned(2));
-    it.put(service, with_spec(&message(&[(3, b"None")])));
-    assert_written(&it.restore("", target).await, &[service]);
+    // The selector is gone already, so no controller would mend the endpoints.
+    it.put(endpoints, managed(b"endpoints.kubernetes.io/3"));
+    assert_written(&it.restore("", first - 1).await, &[endpoints]);
 }
 
 #[tokio::test(start_paused = true)]
