@@ -103,7 +103,8 @@ install:
 	install -d $(DESTDIR)$(UNIT_DIR) $(DESTDIR)$(DOC_DIR)
 	for unit in etcd.service etcd@.service etcd.socket etcd-backup.service etcd-backup.timer \
 		etcd-backup-boot.service etcd-backup-now.service etcd-archive-verify.service etcd-archive-verify.timer \
-		etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service etcd-directories.service; do \
+		etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service etcd-settings.socket etcd-settings@.service \
+		etcd-directories.service; do \
 		sed -e 's|/usr/bin/etcd |$(PREFIX)/bin/etcd |' -e 's|/usr/libexec/etcd/|$(LIBEXEC_DIR)/|' \
 			systemd/$$unit > $(DESTDIR)$(UNIT_DIR)/$$unit && \
 		chmod 0644 $(DESTDIR)$(UNIT_DIR)/$$unit || exit 1; \

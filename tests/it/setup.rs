@@ -10,6 +10,7 @@ mod network;
 mod operator;
 mod permissions;
 mod restores;
+mod settings;
 mod sites;
 mod witness;
 
@@ -212,7 +213,7 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
     a.converges("cert issue web --prefix /web/");
     b.converges("cert issue db --for json --prefix /db/");
     b.converges("cert issue alice --for browser --admin --valid-for 2d");
-    a.rejects("cert issue db --for json", "--reset-password");
+    a.converges("cert issue db --for json");
     assert_eq!(
         [
             put_as(&a, "web", "/web/1"),

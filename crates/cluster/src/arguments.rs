@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::settings::variables;
 use etcd_base::types::BoxError;
 use etcd_platform::net::Url;
 
@@ -56,11 +57,11 @@ impl Command {
     /// Whether it may change the cluster in the name of this host. `repair` looks for clones
     /// itself.
     pub(super) fn acts_as_member(&self) -> bool {
-        use ClusterCommand::{Leave, OkToStop, Repair, Status};
+        use ClusterCommand::{Apply, Leave, OkToStop, Repair, Status};
         match self {
             Self::Cluster { command, .. } => !matches!(
                 command,
-                Status { .. } | OkToStop | Repair(_) | Leave { force: true }
+                Status { .. } | OkToStop | Repair(_) | Leave { force: true } | Apply
             ),
             Self::Archiver { .. } | Self::Package { .. } => false,
             Self::Cert { command, .. } => {
@@ -216,6 +217,16 @@ pub(super) enum ClusterCommand {
     Init(Init),
     /// Add this host to the cluster that created a token
     Join(Join),
+    /// Change settings on all members, or show them and the hosts that differ
+    #[command(after_help = settings_help())]
+    Set {
+        /// A variable and its value, which is empty for the default
+        #[arg(value_name = "NAME=VALUE", value_parser = assignment)]
+        assignments: Vec<(String, String)>,
+    },
+    /// Carry out the task on standard input; run by etcd-settings.socket
+    #[command(hide = true)]
+    Apply,
     /// Create, list or revoke join tokens
     Invite(Invite),
     /// Remove this host's member from its cluster, and set its data aside
@@ -356,10 +367,10 @@ pub(super) struct Init {
     #[arg(long, value_name = "DURATION", value_parser = window, requires = "backup_to")]
     pub(super) backup_window: Option<String>,
     /// Serve /metrics and health checks at a port, ADDRESS:PORT or URL, in plaintext unless it has
-    /// https://. Hosts that join later do the same
+    /// https://
     #[arg(long, value_name = "ADDRESS", value_parser = metrics_url)]
     pub(super) metrics: Option<String>,
-    /// Compact history older than this, such as 8h or 7d. Hosts that join later do the same
+    /// Compact history older than this, such as 7d [default: 8h in a new cluster]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(super) history_retention: Option<Duration>,
     /// Found a new cluster although members of another one are calling this host
@@ -383,7 +394,8 @@ pub(super) struct Join {
     /// Remove this dead member first
     #[arg(long, value_name = "NAME")]
     pub(super) replace: Option<String>,
-    /// Archive continuously from this host too, to a directory or an s3://, gs:// or az:// URL
+    /// Give this host an archive of its own, as for a standby: a directory or an s3://, gs:// or
+    /// az:// URL [default: the cluster's archive, unless this is a standby]
     #[arg(long, value_name = "LOCATION")]
     pub(super) backup_to: Option<String>,
     /// Start an archive in an object store without encryption, so that its readers see all data
@@ -544,6 +556,9 @@ pub(super) struct Issue {
     /// one
     #[arg(long)]
     pub(super) reset_password: bool,
+    /// Do not ask before locking applications out
+    #[arg(long, requires = "reset_password")]
+    pub(super) yes: bool,
     /// For the Ansible role: record the prefixes, so that etcd cert prune may revoke them
     #[arg(long, hide = true)]
     pub(super) record: bool,
@@ -596,7 +611,7 @@ fn window(text: &str) -> Result<String, String> {
     duration(text).map(|_| text.to_owned())
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let parsed = etcd_base::go::parse_duration_with_days(text)
         .ok()
         .and_then(|it| it.try_into().ok())
@@ -616,6 +631,22 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     is_valid
         .then(|| text.to_owned())
         .ok_or_else(|| rule.to_owned())
+}
+
+/// Also takes the name of a flag.
+fn assignment(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    let prefix = if name.contains('_') { "" } else { "ETCD_" };
+    let name = name.to_ascii_uppercase().replace('-', "_");
+    Ok((format!("{prefix}{name}"), value.to_owned()))
+}
+
+fn settings_help() -> String {
+    let names = variables::of_server()
+        .map(|it| it.0)
+        .chain(variables::of_backups());
+    let names = names.filter(|name| name.starts_with("ETCD_"));
+    format!("Variables:\n  {}", Vec::from_iter(names).join("\n  "))
 }
 
 fn named_prefix(text: &str) -> Result<(String, String), String> {
@@ -642,7 +673,7 @@ pub(super) fn host(text: &str) -> Result<String, String> {
     }
 }
 
-fn metrics_url(text: &str) -> Result<String, BoxError> {
+pub(super) fn metrics_url(text: &str) -> Result<String, BoxError> {
     let url = match text.trim_start_matches(':').parse::<u16>() {
         Ok(port) => format!("http://0.0.0.0:{port}"),
         Err(_) if text.contains("://") => text.to_owned(),

@@ -24,6 +24,7 @@ mod peers;
 mod plan;
 mod report;
 mod restore;
+mod settings;
 mod standby;
 mod status;
 
@@ -98,6 +99,13 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
         Command::Cluster { command, .. } => match command {
             ClusterCommand::Init(options) => execute(host, init::plan(host, options)),
             ClusterCommand::Join(options) => execute(host, join::plan(host, options)),
+            ClusterCommand::Set { assignments } if assignments.is_empty() => {
+                Box::pin(settings::show(host))
+            }
+            ClusterCommand::Set { assignments } => {
+                execute(host, settings::rollout::plan(host, assignments))
+            }
+            ClusterCommand::Apply => Box::pin(settings::task::work(host)),
             ClusterCommand::Invite(options) => execute(host, invite::plan(host, options)),
             ClusterCommand::Leave { force } => execute(host, leave::plan(host, force)),
             ClusterCommand::Status { local: true } => Box::pin(local_status::run(host)),

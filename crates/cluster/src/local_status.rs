@@ -143,6 +143,16 @@ async fn inspect(host: &Host) -> Outcome<HostState> {
     })
 }
 
+/// Fails unless this host is a member on which no other command is unfinished.
+pub(crate) fn require_member(host: &Host) -> Outcome {
+    let config = host.service_config()?.config;
+    let used = data::stored(&config)?.filter(|stored| !stored.is_unused);
+    match classify(host, &config, host.store.load()?.as_ref(), used.as_ref())? {
+        HostState::Member => Ok(()),
+        state => Err(state.texts().1.into()),
+    }
+}
+
 /// `used`: the member's data, unless it is that of the empty member that the package starts.
 fn classify(
     host: &Host,

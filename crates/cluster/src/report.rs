@@ -15,6 +15,8 @@ use etcd_base::types::BoxError;
 pub(super) struct Report {
     format: Format,
     pub(super) is_dry_run: bool,
+    /// Whether only waits are shown.
+    pub(super) hides_steps: bool,
     collected: RefCell<Collected>,
 }
 
@@ -42,12 +44,16 @@ impl Report {
         Self {
             format,
             is_dry_run,
+            hides_steps: false,
             collected: RefCell::default(),
         }
     }
 
     /// Records a step that has been taken, or would be.
     pub(super) fn step(&self, step: String) {
+        if self.hides_steps {
+            return;
+        }
         say(format_args!(
             "{} {step}",
             if self.is_dry_run { "would" } else { "done:" }

@@ -5,7 +5,8 @@
 //!
 //! - A host that is recognized as a clone starts no synchronization, and keeps the registered peer
 //!   address.
-//! - Keys only go to a host that has redeemed a token, or is in the registry and not removed.
+//! - Keys only go to a host that has redeemed a token, or is in the registry and not removed. Only
+//!   the latter can give this host a task.
 //! - Until a caller is authorized, at most `REQUEST_BYTES_MAX` of its bytes are buffered.
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde_json::Value;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 
@@ -42,6 +44,9 @@ pub trait LocalMember: Send + Sync + 'static {
 
     /// The cluster, as confirmed by a quorum.
     fn overview(&self) -> impl Future<Output = Result<Overview, String>> + Send;
+
+    /// Carries out a task that concerns the cluster's settings, for an enrolled host.
+    fn settings(&self, task: Value) -> impl Future<Output = Result<Value, String>> + Send;
 }
 
 pub struct Agent<M> {
@@ -186,7 +191,17 @@ impl<M: LocalMember> Agent<M> {
 
     async fn respond(&self, channel: &mut Channel, request: Request) -> Result<Response, Error> {
         let caller = channel.host().to_owned();
+        let authorize = |state: &PkiState| match state.registry.hosts.get(&caller) {
+            Some(host) if host.removed => Err(Error::Removed),
+            Some(_) => Ok(()),
+            None => Err(Error::invalid("it does not know this host's key yet")),
+        };
         match request {
+            Request::Settings(task) => {
+                authorize(&self.store.state()?)?;
+                let result = self.member.settings(task).await;
+                result.map(Response::Settings).map_err(Error::Invalid)
+            }
             Request::Check { ticket, callback } => {
                 let clock_milliseconds = jiff::Timestamp::now().as_millisecond();
                 self.store
@@ -234,11 +249,6 @@ impl<M: LocalMember> Agent<M> {
                     .ok_or_else(|| Error::invalid("no agent responds there"))
             }
             Request::Synchronize => {
-                let authorize = |state: &PkiState| match state.registry.hosts.get(&caller) {
-                    Some(host) if host.removed => Err(Error::Removed),
-                    Some(_) => Ok(()),
-                    None => Err(Error::invalid("it does not know this host's key yet")),
-                };
                 authorize(&self.store.state()?)?;
                 channel.send(&Response::Ready).await?;
                 let theirs = channel.receive(MESSAGE_BYTES_MAX).await?;

@@ -44,6 +44,8 @@ pub struct Channel {
     /// The other side's certificates.
     chain: Vec<CertificateDer<'static>>,
     host: String,
+    /// Timeout for receiving a message.
+    pub(crate) patience: Duration,
 }
 
 impl Channel {
@@ -120,6 +122,7 @@ impl Channel {
             stream,
             remote: remote.to_owned(),
             chain,
+            patience: MESSAGE_TIMEOUT,
         })
     }
 
@@ -172,7 +175,7 @@ impl Channel {
             self.stream.read_exact(&mut bytes).await?;
             Ok(bytes)
         };
-        let bytes = within(MESSAGE_TIMEOUT, read).await;
+        let bytes = within(self.patience, read).await;
         let bytes = bytes.map_err(|error| self.broken(&error))?;
         // The library's message may quote a key.
         serde_json::from_slice(&bytes).map_err(|_| {

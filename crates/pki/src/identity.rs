@@ -99,20 +99,7 @@ impl HostIdentity {
                 break;
             }
         }
-        let Bundle {
-            registry,
-            keys,
-            archive_keys,
-            witness_credentials,
-        } = outcome?;
-        registry.check_format()?;
-        Ok(PkiState {
-            registry,
-            host_key,
-            keys,
-            archive_keys,
-            witness_credentials,
-        })
+        outcome?.into_state(host_key)
     }
 }
 

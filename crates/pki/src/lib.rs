@@ -7,7 +7,7 @@
 //! registry and enrolls hosts that present a [`Token`].
 //!
 //! Deliberately absent: raft and the key space, so that none of this depends on a quorum or appears
-//! in a backup; systemd and the member's configuration, which belong to the commands.
+//! in a backup; systemd and the meaning of settings, which belong to the commands.
 
 #![forbid(unsafe_code)]
 
@@ -28,6 +28,7 @@ mod rehearsal;
 mod replication;
 mod rotation;
 mod server_chain;
+mod settings;
 mod state;
 mod store;
 #[cfg(test)]
@@ -47,7 +48,8 @@ pub use registry::{
     ArchiveKey, Generation, Host, HostDetails, Invitation, Issued, Registry, Stage,
 };
 pub use rehearsal::rehearse;
-pub use replication::{check_clock, synchronize};
+pub use replication::{ask_about_settings, check_clock, synchronize};
+pub use settings::{ChangeStage, SettingChange, SettingChanges, Variables};
 pub use state::PkiState;
 pub use store::PkiStore;
 

@@ -30,6 +30,9 @@ pub(crate) enum Request {
     Identify,
     /// The response is the `Instance` at the caller's registered address.
     Locate,
+    /// A task for [`LocalMember::settings`](crate::LocalMember::settings). The response is
+    /// `Settings`.
+    Settings(serde_json::Value),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -41,6 +44,7 @@ pub(crate) enum Response {
     Removed,
     /// Random, and different for each start of an agent.
     Instance(String),
+    Settings(serde_json::Value),
 }
 
 /// A member's response to an invited host's check.
@@ -58,7 +62,7 @@ pub struct Checked {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Overview {
     pub members: Vec<ClusterMember>,
-    /// The `ETCD_*` variables that new members inherit.
+    /// The cluster's values of the server's variables, or else those of this member.
     pub settings: Vec<(String, String)>,
 }
 

@@ -5,7 +5,10 @@
 //! interrupted, repeated or run beside others. Each side sends its bundle only to a host that its
 //! own registry lists and has not removed.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
+use serde_json::Value;
 
 use crate::authority::BACKDATING;
 use crate::channel::Channel;
@@ -32,6 +35,27 @@ pub async fn synchronize(store: &PkiStore, address: &str) -> Result<String, Erro
     };
     store.update(now(), |state| state.merge(merged))?;
     Ok(host)
+}
+
+/// Gives a task to the host with this ID behind a peer port, and waits up to `patience` for its
+/// result.
+pub async fn ask_about_settings(
+    state: &PkiState,
+    (host, address): (&str, &str),
+    task: Value,
+    patience: Duration,
+) -> Result<Value, Error> {
+    let mut channel = Channel::connect(address, &state.host_key).await?;
+    if channel.host() != host {
+        return Err(Error::Invalid(format!(
+            "another host responds at {address}"
+        )));
+    }
+    channel.patience = patience;
+    match call(&mut channel, &Request::Settings(task)).await? {
+        Response::Settings(result) => Ok(result),
+        _ => Err(unexpected()),
+    }
 }
 
 /// Returns the times of the other hosts, with their names. Fails if one differs from `now` by as

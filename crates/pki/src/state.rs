@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::authority::Authority;
 use crate::host_key::HostKey;
 use crate::registry::{Host, HostDetails, Registry, Stage};
+use crate::settings::SettingChanges;
 use crate::{Error, time_text};
 
 /// The private keys of a generation, in PEM. Deliberately not `Debug`.
@@ -29,6 +30,26 @@ pub(crate) struct Bundle {
     /// The greatest wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) witness_credentials: Option<(u64, String)>,
+    #[serde(default, skip_serializing_if = "SettingChanges::is_empty")]
+    pub(crate) settings: SettingChanges,
+    /// A version and the password of each application that has one. The greatest wins.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) passwords: BTreeMap<String, (u64, String)>,
+}
+
+impl Bundle {
+    pub(crate) fn into_state(self, host_key: HostKey) -> Result<PkiState, Error> {
+        self.registry.check_format()?;
+        Ok(PkiState {
+            registry: self.registry,
+            host_key,
+            settings: self.settings,
+            keys: self.keys,
+            archive_keys: self.archive_keys,
+            witness_credentials: self.witness_credentials,
+            passwords: self.passwords,
+        })
+    }
 }
 
 /// The contents of a store.
@@ -36,12 +57,25 @@ pub(crate) struct Bundle {
 pub struct PkiState {
     pub registry: Registry,
     pub host_key: HostKey,
+    pub settings: SettingChanges,
+
     pub(crate) keys: BTreeMap<String, AuthorityKeys>,
     pub(crate) archive_keys: BTreeMap<String, String>,
     pub(crate) witness_credentials: Option<(u64, String)>,
+    pub(crate) passwords: BTreeMap<String, (u64, String)>,
 }
 
 impl PkiState {
+    /// The password that an application was last issued.
+    pub fn password(&self, user: &str) -> Option<&str> {
+        self.passwords.get(user).map(|(_, password)| &**password)
+    }
+
+    pub fn set_password(&mut self, user: &str, password: String) {
+        let known = self.passwords.entry(user.to_owned()).or_default();
+        *known = (known.0.saturating_add(1), password);
+    }
+
     /// The variables for the witness's bucket, as an environment file; empty: none.
     pub fn witness_credentials(&self) -> &str {
         self.witness_credentials
@@ -134,6 +168,8 @@ impl PkiState {
             keys: keys.collect(),
             archive_keys: self.archive_keys.clone(),
             witness_credentials: self.witness_credentials.clone(),
+            settings: self.settings.clone(),
+            passwords: self.passwords.clone(),
         }
     }
 
@@ -155,6 +191,12 @@ impl PkiState {
         for (id, key) in other.archive_keys {
             self.archive_keys.entry(id).or_insert(key);
         }
+        self.settings.merge(other.settings);
+        for (user, password) in other.passwords {
+            let known = self.passwords.entry(user).or_default();
+            *known = password.max(known.clone());
+        }
+
         Ok(())
     }
 }

@@ -4,7 +4,6 @@
 //! replaces the state file atomically, and then derives the others. If that fails or is
 //! interrupted, the change holds, and the next refresh completes it.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -67,25 +66,12 @@ impl PkiStore {
 
     /// The state; `None`: this host is not enrolled.
     pub fn load(&self) -> Result<Option<PkiState>, Error> {
-        let Some(Bundle {
-            registry,
-            keys,
-            archive_keys,
-            witness_credentials,
-        }) = self.read_json(&self.private(STATE))?
-        else {
+        let Some(bundle) = self.read_json::<Bundle>(&self.private(STATE))? else {
             return Ok(None);
         };
-        registry.check_format()?;
         let missing = || corrupt(&self.private(HOST_KEY), "it is missing");
         let host_key = self.host_key()?.ok_or_else(missing)?;
-        Ok(Some(PkiState {
-            registry,
-            host_key,
-            keys,
-            archive_keys,
-            witness_credentials,
-        }))
+        bundle.into_state(host_key).map(Some)
     }
 
     /// The state of a host that must be enrolled.
@@ -143,13 +129,7 @@ impl PkiStore {
         authorities: &(Authority, Authority),
         now: i64,
     ) -> Result<(), Error> {
-        let mut state = PkiState {
-            registry: Registry::default(),
-            host_key: HostKey::generate()?,
-            keys: BTreeMap::new(),
-            archive_keys: BTreeMap::new(),
-            witness_credentials: None,
-        };
+        let mut state = Bundle::default().into_state(HostKey::generate()?)?;
         let host = Host {
             version: 0,
             details,

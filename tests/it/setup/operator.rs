@@ -2,7 +2,8 @@
 //! `etcd cluster` commands.
 //!
 //! After every event, the cluster must have exactly the keys that the model has, and the next write
-//! must get a revision that no client has seen. At the end, the manual's restore must work.
+//! must get a revision that no client has seen and reach the archive. All hosts must have the
+//! settings of the model, or be reported. At the end, the manual's restore must work.
 //! `OPERATOR_SEEDS=0..200` selects seeds, of which `OPERATOR_RUNS` run at once. `make test` runs
 //! one seed, because the other tests of `setup` cover each command.
 
@@ -25,7 +26,7 @@ use super::{INIT, token};
 
 type Event = (&'static str, fn(&mut Operator));
 /// Shuffled and dealt to three consecutive seeds, so that these have all events.
-const EVENTS: [Event; 15] = [
+const EVENTS: [Event; 18] = [
     ("restore a time", Operator::restore_time),
     ("restore a file", Operator::restore_file),
     ("restore the latest state", Operator::restore_latest),
@@ -41,7 +42,14 @@ const EVENTS: [Event; 15] = [
     ("check a target", Operator::check_target),
     ("join", Operator::join),
     ("leave", Operator::leave),
+    ("set a value", Operator::set_value),
+    ("abandon a setting", Operator::abandon_setting),
+    (
+        "lose a host during a setting",
+        Operator::lose_during_setting,
+    ),
 ];
+const SETTING: &str = "ETCD_MAX_TXN_OPS";
 const ARCHIVER: &str = "etcd-backup.service";
 
 /// A state that is in an archive and in a snapshot file.
@@ -65,11 +73,15 @@ struct Restore {
 struct Operator {
     seed: u64,
     random: StdRng,
-    /// The members. The first has an archiver.
+    /// The members.
     hosts: Vec<Host>,
     shared: tempfile::TempDir,
     archive: String,
     keys: BTreeSet<String>,
+    /// The value of [`SETTING`] that a command has last confirmed.
+    setting: String,
+    /// Whether a command has been abandoned since.
+    may_differ: bool,
     seen: i64,
     backups: Vec<Backup>,
     last: Option<Restore>,
@@ -89,6 +101,8 @@ impl Operator {
             shared: tempfile::tempdir().unwrap(),
             archive: "archive".to_owned(),
             keys: BTreeSet::new(),
+            setting: String::new(),
+            may_differ: false,
             seen: 0,
             backups: Vec::new(),
             last: None,
@@ -104,10 +118,12 @@ impl Operator {
         operator.check();
         let mut events = EVENTS;
         events.shuffle(&mut StdRng::seed_from_u64(seed / 3));
-        for (name, event) in events.chunks(5).nth(seed as usize % 3).unwrap() {
+        for (name, event) in events.chunks(6).nth(seed as usize % 3).unwrap() {
             operator.reach(name);
             event(&mut operator);
             operator.check();
+            operator.check_settings();
+            operator.await_archive();
         }
         operator.restore_latest();
         operator.check();
@@ -131,15 +147,8 @@ impl Operator {
         self.hosts.len() - 1
     }
 
-    fn backup_to(&self, host: usize) -> String {
-        format!(
-            "--backup-to {}",
-            self.hosts[host].path("srv").join(&self.archive).display()
-        )
-    }
-
     fn init(&self) -> String {
-        format!("{INIT} {}", self.backup_to(0))
+        format!("{INIT} --backup-to {}", self.location().display())
     }
 
     fn location(&self) -> PathBuf {
@@ -195,6 +204,82 @@ impl Operator {
             keys, self.keys,
             "the cluster does not have the keys that the operator asked for"
         );
+    }
+
+    fn check_settings(&mut self) {
+        let shown = self
+            .hosts
+            .choose(&mut self.random)
+            .unwrap()
+            .etcd("cluster set");
+        let differences = shown["differences"].as_array().unwrap();
+        let mut differing = 0;
+        for host in &self.hosts {
+            let variables = etcd_config::variables(host.settings().as_bytes()).unwrap();
+            let own = variables.into_iter().rfind(|it| it.0 == SETTING);
+            differing += usize::from(own.unwrap_or_default().1 != self.setting);
+        }
+        assert!(
+            differences.iter().all(|it| it["name"] == SETTING),
+            "{shown}"
+        );
+        if !self.may_differ {
+            assert_eq!((differing, differences.len()), (0, 0), "{shown}");
+        } else if (1..self.hosts.len()).contains(&differing) {
+            assert!(!differences.is_empty(), "{shown}");
+        }
+    }
+
+    fn new_value(&mut self) -> String {
+        self.serial += 1;
+        (200 + self.serial).to_string()
+    }
+
+    fn set_value(&mut self) {
+        let (host, value) = (
+            self.random.random_range(0..self.hosts.len()),
+            self.new_value(),
+        );
+        let invalid = *["0", "many", "-1"].choose(&mut self.random).unwrap();
+        self.hosts[host].rejects(&format!("cluster set {SETTING}={invalid}"), "Error");
+        self.run(host, &format!("cluster set {SETTING}={value}"));
+        (self.setting, self.may_differ) = (value, false);
+    }
+
+    fn abandon_setting(&mut self) {
+        self.resize(self.hosts.len().max(2));
+        let command = format!("cluster set {SETTING}={}", self.new_value());
+        let host = self.hosts.choose(&mut self.random).unwrap();
+        host.killed_after(&command, |step| step.contains("this host"));
+        self.may_differ = true;
+    }
+
+    /// The third host goes down while the first restarts its member. It returns after the command.
+    fn lose_during_setting(&mut self) {
+        self.resize(3);
+        self.set_value();
+        let command = format!("cluster set {SETTING}={} --timeout 8s", self.new_value());
+        let (before, hosts) = (self.hosts[0].settings(), &self.hosts);
+        let output = scope(|scope| {
+            let command = scope.spawn(|| hosts[0].run(&command));
+            wait_for("the first host", || {
+                (hosts[0].settings() != before).then_some(())
+            });
+            hosts[2].power_off();
+            command.join().unwrap()
+        });
+        assert!(!output.status.success(), "{}", text(&output));
+        for unit in ["etcd-pki.service", "etcd.service", ARCHIVER] {
+            hosts[2].systemctl(&format!("start --no-block {unit}"));
+        }
+        // The hosts try again with growing pauses.
+        let settled = (0..150).any(|_| {
+            sleep(Duration::from_secs(1));
+            let shown = hosts[1].etcd("cluster set");
+            shown["differences"] == serde_json::json!([])
+                && shown["unknown"] == serde_json::json!([])
+        });
+        assert!(settled, "{}", hosts[1].etcd("cluster set"));
     }
 
     /// Waits until the archive has every write.
@@ -280,7 +365,9 @@ impl Operator {
         for host in &self.hosts {
             host.systemctl("start --no-block etcd.service");
         }
-        self.hosts[0].systemctl(&format!("start --no-block {ARCHIVER}"));
+        for host in &self.hosts {
+            host.systemctl(&format!("start --no-block {ARCHIVER}"));
+        }
     }
 
     fn restore(&mut self, spellings: Vec<String>, keys: BTreeSet<String>) {
@@ -395,10 +482,10 @@ impl Operator {
         let Backup { file, time, .. } = self.backup();
         let (cut, host) = (file.with_extension("cut"), &self.hosts[0]);
         fs::write(&cut, &fs::read(&file).unwrap()[..8192]).unwrap();
-        let not_a_directory = host.path("srv").join(file.file_name().unwrap());
+
         let typos = [
             (
-                format!("{INIT} --backup-to {}", not_a_directory.display()),
+                format!("{INIT} --backup-to {}", file.display()),
                 "cannot archive to",
             ),
             (format!("{INIT} --backup-to s3:/bucket"), "must be an s3://"),
@@ -536,7 +623,7 @@ impl Operator {
     /// the printed command.
     fn return_during_restore(&mut self) {
         self.resize(3);
-        self.hosts[1].etcd(&format!("{INIT} {}", self.backup_to(1)));
+
         self.flush();
         self.hosts[1].systemctl(&format!("stop {ARCHIVER}"));
         self.prepare(0);
@@ -586,6 +673,7 @@ impl Operator {
     fn rebuild(&mut self) {
         self.flush();
         self.keep_hosts(0);
+        (self.setting, self.may_differ) = (String::new(), false);
         self.add_host();
         self.hosts[0].rejects(&self.init(), "holds the archive of another cluster");
         self.run(0, INIT);
@@ -602,7 +690,7 @@ impl Operator {
         let before = settings();
         let output = host.run(&format!(
             "{INIT} --backup-to {}",
-            host.path("srv/unwritable").display()
+            self.shared.path().join("unwritable").display()
         ));
         assert!(
             !output.status.success() && settings() == before,
@@ -620,15 +708,7 @@ impl Operator {
 
     fn join(&mut self) {
         let (invitation, host) = (self.hosts[0].etcd("cluster invite"), self.add_host());
-        let backup = self.random.random_bool(0.3).then(|| self.backup_to(host));
-        self.run(
-            host,
-            &format!(
-                "cluster join {} {}",
-                token(&invitation),
-                backup.unwrap_or_default()
-            ),
-        );
+        self.run(host, &format!("cluster join {}", token(&invitation)));
     }
 
     fn leave(&mut self) {

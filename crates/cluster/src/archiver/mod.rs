@@ -62,7 +62,7 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
         .await?;
     let request = ArchiveRequest {
         location: location.clone(),
-        window: options.backup_window.clone(),
+        lines: Vec::new(),
         allows_unencrypted: options.allow_unencrypted,
     };
     let login = layout::login(&host.backup_variables()?);

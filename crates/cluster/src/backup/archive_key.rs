@@ -39,7 +39,7 @@ pub(crate) async fn plan(host: &Host, recipients: Vec<String>) -> Outcome<Rotati
     host.begin()?;
     let registry = host.enrolled()?.registry;
     let (_, active) = registry.active_archive_key().ok_or(
-        "this cluster has no archive key: create one with etcd cluster init --backup-to LOCATION --backup-recipient KEY",
+        "this cluster has no archive key: create one with etcd cluster set ETCD_BACKUP_TO=LOCATION ETCD_BACKUP_RECIPIENTS=KEY",
     )?;
     let newest = registry.pending_archive_key().map_or(active, |(_, it)| it);
     let recovery_keys = if given.is_empty() {

@@ -1,7 +1,6 @@
 //! `--backup-to`: a location is tested before it replaces the current one, and kept only if the
 //! archiver saves a snapshot there.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
 use jiff::Timestamp;
@@ -22,7 +21,7 @@ use etcd_client::Client;
 use etcd_config::{self as config, Config};
 use etcd_pki::files;
 use etcd_platform::diagnostic::shell_word;
-use etcd_tools::backup::{LAST_SENT, WAL_VARIABLE};
+use etcd_tools::backup::{LAST_SENT, LOCATION_VARIABLE, WAL_VARIABLE};
 use etcd_tools::latest_state::ARCHIVER_LAG_MAX;
 use etcd_tools::utl::BUMP_MARGIN;
 
@@ -37,8 +36,7 @@ const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum ArchivingHost<'a> {
     Member {
         config: &'a Config,
-        /// The recovery keys given on the command line.
-        recovery_keys: &'a BTreeSet<String>,
+
         /// Whether the command replaces this host's member with the member of a new cluster.
         is_replaced: bool,
     },
@@ -51,7 +49,6 @@ pub(crate) struct Archiving {
     catalog: Catalog,
     /// Whether the settings change.
     differs: bool,
-    creates_key: bool,
     /// The state to roll back to. It is `None` if the settings stay the same or no backups were
     /// running; a slow archiver is then left running.
     earlier: Option<EarlierBackups>,
@@ -94,23 +91,18 @@ impl Archiving {
         let contents = host.requested_settings(&request)?;
         let variables = config::variables(&contents)?;
         let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();
-        let mut creates_key = false;
         let unusable = |error| backup::unusable(&location, error);
         let catalog = backup::catalog(&location, &variables, host.timeout()).await;
         let catalog = catalog.map_err(unusable)?;
         if let ArchivingHost::Member {
             config,
-            recovery_keys,
             is_replaced,
         } = writer
         {
-            host.check_encryption(&request, recovery_keys, &catalog)
-                .await?;
+            host.check_encryption(&request, &catalog).await?;
             check_owner(host, (config, is_replaced), &location, &catalog).await?;
-            creates_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
         }
-        let differs =
-            current != contents || creates_key || matches!(writer, ArchivingHost::Joining);
+        let differs = current != contents || matches!(writer, ArchivingHost::Joining);
         if differs {
             let written = backup::test_write(&location, &variables, host.timeout());
             written.await.map_err(unusable)?;
@@ -131,7 +123,6 @@ impl Archiving {
             request,
             catalog,
             differs,
-            creates_key,
             earlier,
         })
     }
@@ -142,8 +133,7 @@ impl Archiving {
             request, catalog, ..
         } = self;
         let location = &request.location;
-        host.check_encryption(request, &BTreeSet::new(), catalog)
-            .await?;
+        host.check_encryption(request, catalog).await?;
         let api = Api::of_others(host, &host.store.state()?);
         let status = async |client: &Client| client.status(StatusRequest {}, deadline()).await;
         let own = api
@@ -161,6 +151,32 @@ impl Archiving {
                 other.id.cluster_id
             )
             .into());
+        }
+        Ok(())
+    }
+
+    /// Fails unless a new directory shows the archive that another host writes. It could otherwise be
+    /// the mount point of a share, or any path that the other host has made up.
+    pub(crate) async fn require_shared(&self, host: &Host) -> Outcome {
+        let (location, began) = (&self.request.location, Instant::now());
+        if backup::store_prefix(location).is_some() || host.archives_to(location)? {
+            return Ok(());
+        }
+        // A share may show new files late.
+        while backup::list(location, &[])
+            .await
+            .is_none_or(|it| it.timelines.is_empty())
+        {
+            if began.elapsed() >= host.timeout() {
+                return Err(format!(
+                    "{location} does not have the cluster's archive on this host: mount the same share on all hosts. To archive to this \
+                     host's own disk instead, set {LOCATION_VARIABLE} in its {SETTINGS}, and repeat the command"
+                )
+                .into());
+            }
+            host.report
+                .waiting(format!("for the archive to appear in {location}"));
+            tokio::time::sleep(LISTING_INTERVAL).await;
         }
         Ok(())
     }
@@ -235,11 +251,7 @@ impl Plan for Archiving {
         for steps in [&mut switch, &mut rollback] {
             steps.then(async { host.clear_journal(JOURNAL) });
         }
-        let result = if self.creates_key {
-            "The backups have their earlier settings, and are not encrypted. The next --backup-to uses the new archive key"
-        } else {
-            "The backups have their earlier settings: check them with etcd cluster status"
-        };
+        let result = "The backups have their earlier settings: check them with etcd cluster status";
         steps.then(async move { host.write_journal(JOURNAL, earlier) });
         steps.attempt(switch, rollback, result);
         Ok(())
@@ -268,7 +280,7 @@ pub(crate) fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Time
 /// Whether a cluster still writes to `timeline`, as even an idle one does. A restored copy must not
 /// take over the archive of the running original.
 pub(crate) async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome<bool> {
-    let variables = config::variables(&host.backup_settings(location)?)?;
+    let variables = config::variables(&host.backup_settings(location, &[])?)?;
     let now = Timestamp::now();
     let age = now.duration_since(timeline.ends().unwrap_or_default().min(now));
     let deadline = Instant::now() + ARCHIVER_LAG_MAX.saturating_sub(age.unsigned_abs());

@@ -39,8 +39,8 @@ impl Host {
         }
         match (self.is_encryption_required().await?, self.backup_setting(IDENTITY_VARIABLE)?) {
             (true, None) => self.report.note(format!(
-                "THIS HOST'S BACKUPS HAVE STOPPED, because the restored data requires encryption: run etcd cluster init with a new \
-                 --backup-to and --backup-recipient, or etcdctl role delete {ENCRYPTION_ROLE}"
+                "THIS HOST'S BACKUPS HAVE STOPPED, because the restored data requires encryption: run etcd cluster set with a new \
+                 ETCD_BACKUP_TO and ETCD_BACKUP_RECIPIENTS, or etcdctl role delete {ENCRYPTION_ROLE}"
             )),
             (false, Some(_)) => self.report.note(format!("the restored data does not require encrypted backups: run etcdctl role add {ENCRYPTION_ROLE}")),
             _ => {}
@@ -52,7 +52,7 @@ impl Host {
     /// an encrypted archive.
     pub(crate) async fn check_unencrypted_allowed(&self) -> Outcome {
         if self.is_encryption_required().await? {
-            return Err(format!("this cluster requires encrypted backups: pass --backup-recipient to etcd cluster init, or run etcdctl role delete {ENCRYPTION_ROLE}").into());
+            return Err(format!("this cluster requires encrypted backups: add ETCD_BACKUP_RECIPIENTS=KEY to etcd cluster set, or run etcdctl role delete {ENCRYPTION_ROLE}").into());
         }
         Ok(())
     }
@@ -83,13 +83,12 @@ impl Steps<'_> {
             }
             Ok(())
         };
-        self.change("make the members refuse archivers that do not encrypt", async move {
-            let state = host.store.state()?;
-            Api::new(host, &state).call("for an archiver", add).await?;
-            if state.registry.current_hosts().count() > 1 {
-                host.report.note("on every other host that archives, run etcd cluster init --backup-to with this location; etcd cluster status lists them");
-            }
-            Ok(())
-        });
+        self.change(
+            "make the members refuse archivers that do not encrypt",
+            async move {
+                let state = host.store.state()?;
+                Api::new(host, &state).call("for an archiver", add).await
+            },
+        );
     }
 }

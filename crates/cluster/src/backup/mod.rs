@@ -5,8 +5,8 @@ pub(crate) mod archiving;
 mod encryption_policy;
 pub(crate) mod revisions;
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Component, Path};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,13 +15,14 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use super::host::{Host, Outcome};
 use super::plan::Steps;
 use crate::host::service::MEMBER;
+use crate::host::settings::Changes;
 use etcd_archive::Catalog;
 use etcd_archive::storage::{self, KnownDirectory, LocationError, Storage, StorageError};
 use etcd_base::secrets::without_secrets;
 use etcd_config as config;
-use etcd_pki::{files, names, random_hex};
+use etcd_pki::{Variables, files, names, random_hex};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_tools::backup::{LOCATION_VARIABLE, UNENCRYPTED_VARIABLE, WINDOW_VARIABLE, known_archive};
+use etcd_tools::backup::{LOCATION_VARIABLE, UNENCRYPTED_VARIABLE, known_archive};
 
 pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";
@@ -63,8 +64,8 @@ pub(super) enum ArchiveAccessError {
 /// What a set-up asks for.
 pub(crate) struct ArchiveRequest {
     pub(crate) location: String,
-    /// `None`: the setting stays as it is.
-    pub(crate) window: Option<String>,
+    /// Further variables, which override those of the environment.
+    pub(crate) lines: Changes,
     pub(crate) allows_unencrypted: bool,
 }
 
@@ -75,16 +76,20 @@ impl ArchiveRequest {
             return Ok(());
         }
         Ok(catalog.check_plaintext_continues().map_err(|cause| {
-            format!("{cause}: encrypt it with --backup-recipient, or pass --allow-unencrypted")
+            format!("{cause}: encrypt it with --backup-recipient, or pass --allow-unencrypted. For etcd cluster set, these are {RECIPIENTS_VARIABLE}=KEY and {UNENCRYPTED_VARIABLE}=true")
         })?)
     }
 }
 
+/// How the variables of a location's object store begin, if it is in one.
+pub(super) fn store_prefix(location: &str) -> Option<&'static str> {
+    let mut stores = CREDENTIALS.into_iter();
+    stores.find_map(|(scheme, prefix)| location.starts_with(scheme).then_some(prefix))
+}
+
 /// This process's variables for a kind of object store. `None`: the location is not in one.
 pub(super) fn store_variables(location: &str) -> Option<Vec<(String, String)>> {
-    let (_, prefix) = CREDENTIALS
-        .iter()
-        .find(|(scheme, _)| location.starts_with(scheme))?;
+    let prefix = store_prefix(location)?;
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     Some(
@@ -187,7 +192,7 @@ impl Host {
         self.backup_setting(LOCATION_VARIABLE)
     }
 
-    fn cluster_key_path(&self) -> String {
+    pub(super) fn cluster_key_path(&self) -> String {
         self.store.path(names::ARCHIVE_KEY).display().to_string()
     }
 
@@ -201,48 +206,24 @@ impl Host {
         Ok(self.backup_setting(IDENTITY_VARIABLE)? == Some(self.cluster_key_path()))
     }
 
-    /// Fails unless the archiver's keys suit a location. `recovery_keys`: those on the command
-    /// line.
+    /// Fails unless the keys that a request would leave the archiver with suit its location.
     pub(super) async fn check_encryption(
         &self,
         request: &ArchiveRequest,
-        recovery_keys: &BTreeSet<String>,
         catalog: &Catalog,
     ) -> Outcome {
-        let location = &*request.location;
-        let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
-        let active = registry.active_archive_key();
-        let identity = self.backup_setting(IDENTITY_VARIABLE)?;
-        let recipients = self.backup_setting(RECIPIENTS_VARIABLE)?;
-        let is_manual = recipients.is_some() || identity.is_some() && !self.uses_cluster_key()?;
-        let is_unfinished = active.is_none() && registry.pending_archive_key().is_some();
-        if is_unfinished
-            && recovery_keys.is_empty()
-            && !is_manual
-            && self.backup_location()?.as_deref() != Some(location)
-        {
-            return Err("enabling encryption was interrupted: repeat etcd cluster init with --backup-recipient".into());
-        }
-        let is_encrypting = if recovery_keys.is_empty() && (is_manual || active.is_none()) {
-            let remedy = |error| {
-                format!(
-                    "{SETTINGS}: {error}. Correct it, or remove the keys there and pass --backup-recipient"
-                )
-            };
-            encryption(identity, recipients).map_err(remedy)?.is_some()
-        } else if is_manual {
-            return Err(format!(
-                "{SETTINGS} has keys of its own: remove {IDENTITY_VARIABLE} and {RECIPIENTS_VARIABLE} there and use a new location, or \
-                 omit --backup-recipient"
+        let variables =
+            Variables::from_iter(config::variables(&self.requested_settings(request)?)?);
+        let [identity, recipients] = [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE]
+            .map(|name| variables.get(name).filter(|it| !it.is_empty()).cloned());
+        let remedy = |error| {
+            format!(
+                "{SETTINGS}: {error}. Correct it, or remove the keys there and pass --backup-recipient"
             )
-            .into());
-        } else if active
-            .is_some_and(|(_, it)| !recovery_keys.is_empty() && it.recovery_keys != *recovery_keys)
-        {
-            return Err("the archive has other recovery keys: replace them with etcd cluster rotate-backup-key".into());
-        } else {
-            true
         };
+        // The cluster's key may not have been created yet.
+        let is_encrypting = recipients.is_none() && identity == Some(self.cluster_key_path())
+            || encryption(identity, recipients).map_err(remedy)?.is_some();
         if !is_encrypting {
             self.check_unencrypted_allowed().await?;
             request.check_plaintext(catalog)?;
@@ -288,27 +269,34 @@ impl Host {
 
     /// The settings file with all that a set-up asks for.
     pub(super) fn requested_settings(&self, request: &ArchiveRequest) -> Outcome<Vec<u8>> {
-        let window = request.window.iter();
-        let mut changes = Vec::from_iter(window.map(|it| (WINDOW_VARIABLE, Some(&**it))));
+        let lines = request.lines.iter();
+        let mut changes = Vec::from_iter(
+            lines.map(|(name, it)| (*name, Some(&**it).filter(|it| !it.is_empty()))),
+        );
         if request.allows_unencrypted {
             changes.push((UNENCRYPTED_VARIABLE, Some("true")));
         } else if !self.archives_to(&request.location)? {
             changes.push((UNENCRYPTED_VARIABLE, None));
         }
-        let file = self.backup_settings(&request.location)?;
-        Ok(config::edit(&file, &changes)?)
+        self.backup_settings(&request.location, &changes)
+    }
+
+    /// Whether the archiver's unit may write to a directory.
+    pub(super) fn is_archive_directory(&self, path: &Path) -> bool {
+        let is_below = |parent: &&str| {
+            path.starts_with(parent)
+                || path.starts_with(self.path(parent))
+                || path.starts_with(storage::resolved(&self.path(parent)))
+        };
+        WRITABLE.iter().any(is_below) && !path.components().any(|it| it == Component::ParentDir)
     }
 
     /// The settings file for archiving to a location, with the store's credentials from this
-    /// process's environment.
-    pub(super) fn backup_settings(&self, location: &str) -> Outcome<Vec<u8>> {
+    /// process's environment. `lines` take precedence.
+    fn backup_settings(&self, location: &str, lines: &[(&str, Option<&str>)]) -> Outcome<Vec<u8>> {
         let credentials = store_variables(location);
-        let path = Path::new(location);
-        let is_writable = WRITABLE
-            .iter()
-            .any(|parent| path.starts_with(parent) || path.starts_with(self.path(parent)));
         if credentials.is_none()
-            && !is_writable
+            && !self.is_archive_directory(Path::new(location))
             && self.backup_location()?.as_deref() != Some(location)
         {
             let directories = WRITABLE.join(", ");
@@ -325,8 +313,10 @@ impl Host {
                 .flatten()
                 .map(|(name, value)| (&**name, Some(&**value))),
         );
+        // Each variable is edited once, and the last value wins.
+        let changes = BTreeMap::from_iter(changes.into_iter().chain(lines.iter().copied()));
         let file = files::read(&self.path(SETTINGS))?.unwrap_or_default();
-        Ok(config::edit(&file, &changes)
+        Ok(config::edit(&file, &Vec::from_iter(changes))
             .map_err(|reason| format!("cannot edit {SETTINGS}: {reason}"))?)
     }
 }
@@ -344,14 +334,16 @@ impl Steps<'_> {
             .for_each(|unit| self.start(unit));
     }
 
-    /// Removes the cluster's archive key from the backup settings, before the host gives up its
-    /// copy of the key.
-    pub(super) fn forget_cluster_key(&mut self) -> Outcome {
+    /// Removes the cluster's values and its archive key from the backup settings, before the host
+    /// gives up its copy of them.
+    pub(super) fn forget_cluster_backups(&mut self, of_cluster: &[&'static str]) -> Outcome {
         let host = self.host;
-        if host.uses_cluster_key()? {
-            let file = files::read(&host.path(SETTINGS))?.unwrap_or_default();
-            let contents = config::edit(&file, &[(IDENTITY_VARIABLE, None)])?;
-            let what = format!("remove {IDENTITY_VARIABLE} from {SETTINGS}");
+        let key = host.uses_cluster_key()?.then_some(IDENTITY_VARIABLE);
+        let names = of_cluster.iter().copied().chain(key);
+        let file = files::read(&host.path(SETTINGS))?.unwrap_or_default();
+        let contents = config::edit(&file, &Vec::from_iter(names.map(|name| (name, None))))?;
+        if contents != file {
+            let what = format!("remove the cluster's settings from {SETTINGS}");
             self.change(what, async move {
                 host.replace_file(SETTINGS, &contents, 0o600)
             });

@@ -4,12 +4,14 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
+use serde_json::Value;
 use tokio::net::UnixListener;
+use tokio::sync::watch;
 
 use super::enrollment::known_names;
 use crate::api;
-use crate::host::settings::INHERITED;
 use crate::host::{Host, Outcome};
+use crate::settings::{task, variables};
 use etcd_config::ServiceConfig;
 use etcd_pki::{
     AGENT_SOCKET, Agent, Error, HostDetails, LocalMember, Overview, PkiStore, files, names,
@@ -51,11 +53,8 @@ impl LocalMember for ConfiguredMember {
     }
 
     async fn overview(&self) -> Result<Overview, String> {
-        let own = self
-            .store
-            .state()
-            .and_then(|state| state.own().cloned())
-            .map_err(|error| error.to_string())?;
+        let state = self.store.state().map_err(|error| error.to_string())?;
+        let own = state.own().map_err(|error| error.to_string())?;
         let client = api::connect(&self.store, &own.details.client_url)
             .await
             .map_err(|error| error.to_string())?;
@@ -63,13 +62,25 @@ impl LocalMember for ConfiguredMember {
             .await
             .map_err(|error| format!("no quorum: {error}"))?;
         let service = ServiceConfig::read(&self.root, None).map_err(|error| error.to_string())?;
-        let settings = INHERITED
-            .iter()
-            .filter_map(|name| Some(((*name).to_owned(), service.variable(name)?.to_owned())));
+        let committed = state.settings.committed();
+        let settings = variables::of_server().filter_map(|(name, _)| {
+            let value = committed
+                .get(name)
+                .map(String::as_str)
+                .or(service.variable(name))?;
+            Some((
+                name.to_owned(),
+                variables::at_address(name, value, &own.details),
+            ))
+        });
         Ok(Overview {
             members,
             settings: settings.collect(),
         })
+    }
+
+    async fn settings(&self, task: Value) -> Result<Value, String> {
+        task::delegate(&self.root, &task).await
     }
 }
 
@@ -102,11 +113,21 @@ pub(crate) async fn run(host: &Host) -> Outcome {
     let notifier = Notifier::default();
     notifier.ready();
     tokio::spawn(agent.clone().serve(listener));
-    agent
-        .maintain(&host.root, |problems| match problems {
+    let ((round, rounds), (problem, lacking)) = (watch::channel(()), watch::channel(None));
+    let maintain = agent.maintain(&host.root, |problems| {
+        let lacking = lacking
+            .borrow()
+            .clone()
+            .map(|it| format!("the cluster's settings: {it}"));
+        match &Vec::from_iter(problems.iter().cloned().chain(lacking))[..] {
             [] => notifier.status("certificates are current; all hosts are in sync"),
-            problems => notifier.status(&problems.join("; ")),
-        })
-        .await;
+            problems => notifier.status(&problems.join("; ").replace('\n', " ")),
+        }
+        round.send_replace(());
+    });
+    tokio::join!(
+        maintain,
+        task::follow(&host.root, &host.store, rounds, problem)
+    );
     Ok(())
 }

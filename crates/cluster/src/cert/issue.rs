@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use serde_json::json;
 
+use super::password::{confirm_reset, share, verify};
 use super::permissions;
 use crate::api::{Api, deadline};
 use crate::arguments::{ClientKind, Issue};
@@ -12,7 +13,6 @@ use crate::host::network::authority_of;
 use crate::host::{Host, Outcome};
 use etcd_base::pb::authpb::permission;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_client::text;
 use etcd_config as config;
 use etcd_pki::files::{self, FileAccess};
 use etcd_pki::{Issued, Leaf, Pair, Pkcs12Cipher, PkiState, Role, now, random_hex, time_text};
@@ -265,8 +265,11 @@ async fn grant(
         None => {
             host.step(format!("create the user {name}"), async {
                 let password = has_password.then(|| password(output, false)).transpose()?;
-                if api.add_user(name, password.as_deref()).await? || !has_password {
-                    return Ok(());
+                let is_added = api.add_user(name, password.as_deref()).await?;
+                match password {
+                    Some(password) if is_added => return share(host, name, &password),
+                    Some(_) => {}
+                    None => return Ok(()),
                 }
                 // Another host has just created the user, perhaps with another password.
                 if !api.is_auth_enabled().await? {
@@ -317,50 +320,53 @@ async fn check_password(
     options: &Issue,
 ) -> Outcome {
     let name = &options.name;
-    let is_accepted = async || -> Outcome<bool> {
-        if output.text(PASSWORD)?.is_none() {
-            return Ok(false);
-        }
-        let password = password(output, false)?;
-        api.call("for a quorum", async |client| {
-            let request = pb::AuthenticateRequest {
+    if options.reset_password {
+        confirm_reset(host, name, options.yes).await?;
+        let replace = async {
+            let password = password(output, true)?;
+            let request = pb::AuthUserChangePasswordRequest {
                 name: name.clone(),
                 password: password.clone(),
+                ..Default::default()
             };
-            match client.authenticate(request, deadline()).await {
-                // With authentication disabled, the password cannot be verified and is not needed.
-                Err(error) if error.is(text::AUTH_NOT_ENABLED) => Ok(true),
-                Err(error) if error.is(text::AUTH_FAILED) => Ok(false),
-                result => result.map(|_| true),
-            }
-        })
-        .await
-    };
-    if options.reset_password {
-        return host.step(format!("replace the password of {name}"), async {
-            let password = password(output, true)?;
             api.call("for a quorum", async |client| {
-                let request = pb::AuthUserChangePasswordRequest { name: name.clone(), password: password.clone(), ..Default::default() };
-                client.user_change_password(request, deadline()).await
+                client
+                    .user_change_password(request.clone(), deadline())
+                    .await
             })
             .await?;
-            if is_accepted().await? {
-Ok(())
-} else {
-Err("the user was created for certificates only, and cannot have a password: choose another name".into())
-}
-        })
-        .await;
+            if verify(api, name, &password).await? == Some(false) {
+                return Err("the user was created for certificates only, and cannot have a password: choose another name".into());
+            }
+            share(host, name, &password)
+        };
+        return host
+            .step(format!("replace the password of {name}"), replace)
+            .await;
     }
-    if is_accepted().await? {
-        Ok(())
-    } else {
-        Err(format!(
-            "the user {name} exists: put its password into {}, or pass --reset-password",
-            output.path(PASSWORD)
-        )
-        .into())
+    let own = output.text(PASSWORD)?.map(|it| it.trim().to_owned());
+    if let Some(own) = own.filter(|it| !it.is_empty()) {
+        match verify(api, name, &own).await? {
+            Some(true) => return share(host, name, &own),
+            Some(false) => {}
+            None => return Ok(()),
+        }
     }
+    host.announce().await?;
+    if let Some(known) = host.store.state()?.password(name)
+        && verify(api, name, known).await? != Some(false)
+    {
+        let what = format!("write the password of {name} to {}", output.path(PASSWORD));
+        return host
+            .step(what, async { output.write(PASSWORD, format!("{known}\n")) })
+            .await;
+    }
+    Err(format!(
+        "the user {name} exists, and this host does not know its password: copy it from the application's settings to {}, and repeat this \
+         command. If no application uses it any more, pass --reset-password",
+        output.path(PASSWORD)
+    )
+    .into())
 }
 
 /// Returns the validity period, in seconds, of the certificate in the directory, or else of the

@@ -7,7 +7,7 @@ pub(crate) mod restore_journal;
 pub(crate) mod service;
 pub(crate) mod settings;
 
-use std::cell::OnceCell;
+use std::cell::RefCell;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use nix::unistd::{AccessFlags, access};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::arguments::Format;
 use super::report::Report;
 use etcd_base::types::BoxError;
 use etcd_config::{SETTINGS_FILE, host_root};
@@ -35,7 +36,7 @@ pub(super) struct Host {
     /// Whether `--restart-now` was given.
     pub(super) restarts_now: bool,
     timeout: Option<Duration>,
-    lock: OnceCell<File>,
+    lock: RefCell<Option<File>>,
 }
 
 impl Host {
@@ -47,8 +48,23 @@ impl Host {
             report,
             timeout,
             restarts_now: false,
-            lock: OnceCell::new(),
+            lock: RefCell::default(),
         }
+    }
+
+    /// This host with other options, a report of its own and no lock.
+    pub(super) fn with_options(&self, timeout: Option<Duration>, restarts_now: bool) -> Self {
+        Self {
+            restarts_now,
+            ..Self::new(Report::new(Format::Simple, self.is_dry_run()), timeout)
+        }
+    }
+
+    /// This host, for steps that are only the details of one in the command's result.
+    pub(super) fn for_details(&self) -> Self {
+        let mut host = self.with_options(self.timeout, self.restarts_now);
+        host.report.hides_steps = true;
+        host
     }
 
     pub(super) fn path(&self, absolute: &str) -> PathBuf {
@@ -74,8 +90,8 @@ impl Host {
         self.timeout.unwrap_or(Duration::from_secs(600))
     }
 
-    pub(super) fn has_explicit_timeout(&self) -> bool {
-        self.timeout.is_some()
+    pub(super) fn explicit_timeout(&self) -> Option<Duration> {
+        self.timeout
     }
 
     /// Checks the caller's privileges, and excludes other commands until this one ends.
@@ -101,6 +117,9 @@ impl Host {
 
     /// Excludes the other commands that lock this directory until this one ends.
     pub(super) fn lock(&self, directory: &Path) -> Outcome {
+        if self.lock.borrow().is_some() {
+            return Ok(());
+        }
         let file = File::open(directory).map_err(Error::file("open", directory))?;
         let began = std::time::Instant::now();
         while let Err(error) = file.try_lock() {
@@ -121,8 +140,12 @@ impl Host {
                 }
             }
         }
-        let _ = self.lock.set(file);
+        self.lock.replace(Some(file));
         Ok(())
+    }
+
+    pub(super) fn unlock(&self) {
+        self.lock.take();
     }
 
     /// Makes a change, except in a dry run. `what` is in the imperative.

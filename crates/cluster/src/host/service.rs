@@ -275,7 +275,7 @@ impl Host {
         let start = if unit == MEMBER
             && state == "activating"
             && has_progress
-            && !self.has_explicit_timeout()
+            && self.explicit_timeout().is_none()
         {
             Some(property(unit, "InvocationID").await?)
         } else {

@@ -13,21 +13,6 @@ use etcd_platform::net::Url;
 /// Variables and their values; an empty one is unset.
 pub(crate) type Changes = Vec<(&'static str, String)>;
 
-/// What all members should agree on. A new member takes them from the cluster, unless it sets them
-/// itself.
-pub(crate) const INHERITED: [&str; 10] = [
-    "ETCD_INITIAL_CLUSTER_TOKEN",
-    "ETCD_AUTO_COMPACTION_MODE",
-    "ETCD_AUTO_COMPACTION_RETENTION",
-    "ETCD_QUOTA_BACKEND_BYTES",
-    "ETCD_HEARTBEAT_INTERVAL",
-    "ETCD_ELECTION_TIMEOUT",
-    "ETCD_MAX_REQUEST_BYTES",
-    "ETCD_MAX_TXN_OPS",
-    "ETCD_MAX_LEARNERS",
-    METRICS,
-];
-pub(crate) const METRICS: &str = "ETCD_LISTEN_METRICS_URLS";
 pub(crate) const CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
 
 pub(crate) const CLIENT_CRL: &str = "ETCD_CLIENT_CRL_FILE";
@@ -46,6 +31,8 @@ pub(crate) struct SettingsEdit {
     contents: Vec<u8>,
     /// The variables that change.
     changed: Vec<&'static str>,
+    /// The member's configuration with it.
+    pub(crate) config: Config,
 }
 
 impl SettingsEdit {
@@ -121,8 +108,13 @@ impl Host {
             );
             return Err(text.into());
         }
-        planned.config.auto_compaction?;
-        Ok(SettingsEdit { contents, changed })
+        let config = planned.config;
+        config.auto_compaction.clone()?;
+        Ok(SettingsEdit {
+            contents,
+            changed,
+            config,
+        })
     }
 
     /// Writes the file, and returns whether it changed. `restart`: whether a running member needs

@@ -1,34 +1,38 @@
 //! `etcd cluster init`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::callers;
 use crate::api::{Api, deadline};
 use crate::arguments::Init;
-use crate::backup::ARCHIVER;
-use crate::backup::ArchiveRequest;
 use crate::backup::archive_key;
 use crate::backup::archiving::{Archiving, ArchivingHost};
+use crate::backup::{ARCHIVER, TIMER};
 use crate::cert::enrollment::are_active;
 use crate::data;
 use crate::host::network;
 use crate::host::service::{self, AGENT, MEMBER};
 use crate::host::settings::{
-    CLUSTER_STATE, Changes, METRICS, address_settings, initial_cluster, membership_settings,
-    peer_url,
+    CLUSTER_STATE, Changes, address_settings, initial_cluster, membership_settings, peer_url,
 };
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
+use crate::settings::Scope;
+use crate::settings::apply::{archive_request, is_standby, server_changes};
+use crate::settings::rollout::Rollout;
+use crate::settings::variables::METRICS;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_config::Config;
 use etcd_datadir::migration::StoredMember;
-use etcd_pki::{Authority, ClusterMember, HostDetails, PkiState, random_hex};
+use etcd_pki::{Authority, ClusterMember, HostDetails, PkiState, Variables, random_hex};
 use etcd_platform::net::Url;
+use etcd_tools::backup::{LOCATION_VARIABLE, UNENCRYPTED_VARIABLE, WINDOW_VARIABLE};
 
 /// The token is for a cluster of three.
 const TOKEN_USES: usize = 2;
+/// How long a new cluster keeps its history.
+const RETENTION: Duration = Duration::from_secs(8 * 3600);
 const ENABLE_AUTH: &str = "create the user root and enable authentication";
 
 pub(crate) struct InitPlan {
@@ -43,11 +47,12 @@ pub(crate) struct InitPlan {
     /// Whether authentication is disabled. This is assumed unless the member already serves with
     /// TLS and can be asked.
     lacks_auth: bool,
-    /// The recovery keys, if the cluster gets its first archive key.
-    new_archive_key: Option<BTreeSet<String>>,
+    /// The settings that the options ask for.
+    rollout: Option<Rollout>,
+    /// Whether they stay on this host: on a standby, or during an upgrade.
+    is_local: bool,
+    /// This host's own archive, if they do.
     archiving: Option<Archiving>,
-    /// Whether this command must make the members refuse archivers that do not encrypt.
-    requires_encryption: bool,
     has_archiver: bool,
     token_uses: usize,
 }
@@ -93,14 +98,44 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
         host.report.note("the member's address is a loopback address, so other hosts can neither join nor connect");
     }
     let keeps_data = stored.as_ref().is_some_and(|it| !it.is_unused);
-    if let Some(url) = &options.metrics {
-        check_metrics_port(&config, &Url::parse(url)?).await?;
+    let replaces_member = !is_configured && !keeps_data;
+    let compacts = ["auto-compaction-retention", "auto-compaction-mode"];
+    let compacts = compacts.iter().any(|name| config.settings.is_set(name));
+    let values = option_values(&options, replaces_member && !compacts);
+    let (mut rollout, mut changes, mut is_local, mut archiving) = (None, Vec::new(), false, None);
+    if !values.is_empty() {
+        let scope = match is_configured && is_standby(host)? {
+            true => Scope::ThisHost,
+            false if replaces_member => Scope::NewCluster,
+            false => Scope::Cluster,
+        };
+        let planned = Rollout::plan(host, values, recovery_keys, scope).await?;
+        is_local = scope == Scope::ThisHost || !planned.survey.outdated.is_empty();
+        let mut values = planned.values.clone();
+        for (name, value) in &mut values {
+            *value = host.localized(name, value)?;
+        }
+        // A member that restarts anyway gets its lines at once.
+        if is_local || !is_configured {
+            changes = server_changes(&values);
+        }
+        if is_local {
+            host.report.note("the options change only this host, because it is a standby or other hosts run an earlier release: see etcd cluster set");
+        }
+        let request = archive_request(&values, &host.own_variables()?);
+        if let Some(request) = request.filter(|_| is_local && options.backup_to.is_some()) {
+            let (config, is_replaced) = (&config, false);
+            let writer = ArchivingHost::Member {
+                config,
+                is_replaced,
+            };
+            archiving = Some(Archiving::plan(host, request, writer).await?);
+        }
+        rollout = Some(planned);
     }
-    let mut changes = option_settings(options.metrics, options.history_retention);
     if !is_configured {
         changes.extend(first_settings(host, &config, &details, keeps_data)?);
     }
-    let replaces_member = !is_configured && !keeps_data;
     if replaces_member {
         data::check_movable(&config)?;
     } else if !is_configured {
@@ -110,21 +145,6 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
     // file's.
     let is_serving =
         !replaces_member && !host.needs_restart()? && service::is_ready(MEMBER).await?;
-    let mut archiving = None;
-    if let Some(location) = options.backup_to {
-        let writer = ArchivingHost::Member {
-            config: &config,
-            recovery_keys: &recovery_keys,
-            is_replaced: replaces_member,
-        };
-        let request = ArchiveRequest {
-            location,
-            window: options.backup_window,
-            allows_unencrypted: options.allow_unencrypted,
-        };
-        archiving = Some(Archiving::plan(host, request, writer).await?);
-    }
-    let needs_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
     let mut lacks_auth = true;
     if let Some(state) = state.as_ref().filter(|_| is_configured && is_serving) {
         let api = Api::new(host, state);
@@ -132,17 +152,10 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
         if lacks_auth {
             require_tls_only(&api.members().await?)?;
         }
-        if needs_key && state.registry.current_hosts().count() > 1 {
-            host.require_all_members().await?;
-        }
     }
-    let requires_encryption = !recovery_keys.is_empty() && !host.is_encryption_required().await?;
     let is_alone = stored.is_none_or(|stored| stored.membership.members().count() <= 1);
     if state.is_none() && !options.new_cluster {
         Box::pin(callers::reject(host, &config, &details, replaces_member)).await?;
-    }
-    if !is_alone && !changes.is_empty() {
-        host.report.note("--metrics and --history-retention change only this member: repeat this command on each of the others");
     }
     // A repetition must not replace a token that has expired or was revoked.
     let has_invited = state
@@ -159,8 +172,8 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
         is_serving,
         changes,
         lacks_auth,
-        requires_encryption,
-        new_archive_key: needs_key.then_some(recovery_keys),
+        rollout,
+        is_local,
         archiving,
         has_archiver: service::is_started(ARCHIVER).await?,
         token_uses: if is_alone && !has_invited {
@@ -193,31 +206,27 @@ impl Plan for InitPlan {
             steps.stop(ARCHIVER);
             steps.start(ARCHIVER);
         }
-        if let Some(recovery_keys) = &self.new_archive_key {
-            steps.introduce_archive_key(recovery_keys);
-        }
-        if let Some(archiving) = &self.archiving {
-            archiving.list(host, steps)?;
-        }
-        if self.requires_encryption {
-            steps.require_encryption();
+        match &self.rollout {
+            Some(rollout) if self.is_local => {
+                let mut switch = Steps::new(host);
+                if let Some(archiving) = &self.archiving {
+                    archiving.list(host, &mut switch)?;
+                }
+                rollout.list_around(switch, steps);
+            }
+            Some(rollout) => rollout.list(host, steps)?,
+            None => {}
         }
         steps.conclude(async { Ok(host.describe_member(&self.details)) });
+        steps.then(async {
+            if host.backup_location()?.is_none() && !service::is_enabled(TIMER).await? && !is_standby(host)? {
+                host.report.line("Nothing makes backups yet. To archive every change from all members, run:\n\n    \
+                    etcd cluster set ETCD_BACKUP_TO=s3://BUCKET/etcd ETCD_BACKUP_RECIPIENTS=AGE-PUBLIC-KEY\n");
+            }
+            Ok(())
+        });
         steps.offer_token("join", self.token_uses)
     }
-}
-
-async fn check_metrics_port(config: &Config, url: &Url) -> Outcome {
-    let port = |url: &Url| url.host_port().map(|(_, port)| port.to_owned());
-    let mut current = config.listen.metrics_urls.iter();
-    if url.is_unix() || url.host().is_empty() || current.any(|own| port(own) == port(url)) {
-        return Ok(());
-    }
-    let address = url.authority();
-    network::require_free(address).await.map_err(|error| {
-        format!("the member cannot listen on {address} ({error}): correct --metrics")
-    })?;
-    Ok(())
 }
 
 fn check_start_state(
@@ -249,16 +258,28 @@ fn check_start_state(
     Err(problem.into())
 }
 
-fn option_settings(metrics: Option<String>, retention: Option<Duration>) -> Changes {
-    let mut changes = Vec::from_iter(metrics.map(|url| (METRICS, url)));
-    if let Some(retention) = retention {
-        changes.push(("ETCD_AUTO_COMPACTION_MODE", "periodic".to_owned()));
-        changes.push((
+/// The options as arguments of `etcd cluster set`. `compacts` says that the default retention applies.
+fn option_values(options: &Init, compacts: bool) -> Variables {
+    let retention = options.history_retention.or(compacts.then_some(RETENTION));
+    let values = [
+        (METRICS, options.metrics.clone()),
+        (
+            "ETCD_AUTO_COMPACTION_MODE",
+            retention.map(|_| "periodic".to_owned()),
+        ),
+        (
             "ETCD_AUTO_COMPACTION_RETENTION",
-            GoDuration::from(retention).to_string(),
-        ));
-    }
-    changes
+            retention.map(|it| GoDuration::from(it).to_string()),
+        ),
+        (LOCATION_VARIABLE, options.backup_to.clone()),
+        (WINDOW_VARIABLE, options.backup_window.clone()),
+        (
+            UNENCRYPTED_VARIABLE,
+            options.allow_unencrypted.then(|| "true".to_owned()),
+        ),
+    ];
+    let given = values.into_iter();
+    Variables::from_iter(given.filter_map(|(name, value)| Some((name.to_owned(), value?))))
 }
 
 fn first_settings(

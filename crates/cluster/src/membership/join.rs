@@ -1,7 +1,5 @@
 //! `etcd cluster join`.
 
-use std::collections::BTreeSet;
-
 use crate::api::{self, Api, deadline, label};
 use crate::arguments::Join;
 use crate::backup::ArchiveRequest;
@@ -11,16 +9,18 @@ use crate::data;
 use crate::host::network::{OwnAddressError, authority_of, listen, reach, source_address};
 use crate::host::service::{self, AGENT, MEMBER};
 use crate::host::settings::{
-    Changes, INHERITED, METRICS, address_settings, initial_cluster, membership_settings, peer_url,
+    Changes, address_settings, initial_cluster, membership_settings, peer_url,
 };
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps};
+use crate::settings::apply::{catch_up as take_settings, keep_own_lines, server_changes};
+use crate::settings::variables::METRICS;
 use crate::standby::{self, STANDBY};
 use crate::status::gather;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
-use etcd_config::{Config, ServiceConfig};
+use etcd_config::{Config, SETTINGS_FILE, ServiceConfig};
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, Token};
@@ -107,7 +107,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
             let details = options.identity.details(&service.config, detect)?;
             let key = host.host_key()?;
             let inviter = preflight(host, &token, &key, &details, replace).await?;
-            inherited = inherit(&service, &inviter, &details);
+            inherited = inherit(host, &service, &inviter, &details)?;
             let members = inviter.members.clone();
             enrollment = Some(Enrollment {
                 inviter,
@@ -183,13 +183,12 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
             Role::Outsider { .. } => ArchivingHost::Joining,
             Role::Learner | Role::Voter => ArchivingHost::Member {
                 config: &service.config,
-                recovery_keys: &BTreeSet::new(),
                 is_replaced: false,
             },
         };
         let request = ArchiveRequest {
             location,
-            window: None,
+            lines: Vec::new(),
             allows_unencrypted: options.allow_unencrypted,
         };
         archiving = Some(Archiving::plan(host, request, writer).await?);
@@ -225,6 +224,7 @@ impl Plan for JoinPlan {
             has_unused_data,
         } = &self.role
         {
+            steps.then(async { keep_own_lines(host, self.archiving.is_some()) });
             if let Some(archiving) = &self.archiving {
                 steps.then(archiving.check_enrolled(host));
             }
@@ -244,7 +244,10 @@ impl Plan for JoinPlan {
             self.become_learner(steps)?;
         } else if !host.is_configured(config) {
             // The host has already joined, but its settings have been overwritten since.
-            steps.configure(settings(host, config, details, &self.members, &[])?, true)?;
+            steps.configure(
+                settings(host, config, details, &self.members, &host.lost_settings()?)?,
+                true,
+            )?;
         }
         steps.await_turn_if_outdated();
         steps.start_member();
@@ -262,6 +265,7 @@ impl Plan for JoinPlan {
         if let Some(archiving) = &self.archiving {
             archiving.list(host, steps)?;
         }
+        steps.then(take_settings(host));
         if self.is_standby {
             return Ok(steps.confirm(format!(
                 "Member {} is a standby. etcd cluster status shows its lag.",
@@ -513,23 +517,24 @@ async fn check_client_port(
 }
 
 /// The cluster's settings that this host does not set itself.
-fn inherit(service: &ServiceConfig, inviter: &Inviter, own: &HostDetails) -> Vec<(String, String)> {
+fn inherit(
+    host: &Host,
+    service: &ServiceConfig,
+    inviter: &Inviter,
+    own: &HostDetails,
+) -> Outcome<Vec<(String, String)>> {
     let host_of = |address: &str| format!("//{}:", address.rsplit_once(':').unwrap_or_default().0);
-    let missing = inviter
-        .settings
-        .iter()
-        .filter(|(name, _)| service.variable(name).is_none());
-    let adapted = missing.map(|(name, value)| {
+    let mut inherited = inviter.settings.clone();
+    inherited.retain(|(name, _)| service.variable(name).is_none());
+    for (name, value) in &mut inherited {
         if name == METRICS {
-            (
-                name.clone(),
-                value.replace(&host_of(&inviter.address), &host_of(&own.peer_address)),
-            )
-        } else {
-            (name.clone(), value.clone())
+            *value = value.replace(&host_of(&inviter.address), &host_of(&own.peer_address));
         }
-    });
-    adapted.collect()
+        host.check_value(name, value, "").map_err(|error| {
+            format!("this host cannot take a setting of the cluster. {error}. Set it in {SETTINGS_FILE}, and repeat this command")
+        })?;
+    }
+    Ok(inherited)
 }
 
 pub(crate) fn settings(
@@ -555,10 +560,7 @@ pub(crate) fn settings(
         "existing",
     ));
     changes.extend(host.tls_changes()?);
-    let known = inherited.iter().filter_map(|(name, value)| {
-        Some((INHERITED.into_iter().find(|it| it == name)?, value.clone()))
-    });
-    changes.extend(known);
+    changes.extend(server_changes(&inherited.iter().cloned().collect()));
     Ok(changes)
 }
 

@@ -4,12 +4,14 @@ use crate::api::{Api, label};
 use crate::backup::{ARCHIVER, TIMER};
 use crate::host::network::authority_of;
 use crate::host::service::{self, AGENT, MEMBER};
-use crate::host::settings::{Changes, METRICS, membership_settings, unset};
+use crate::host::settings::{Changes, membership_settings, unset};
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
+use crate::settings::variables::{self, METRICS};
+use crate::settings::{Scope, Survey};
 use crate::{data, standby};
 use etcd_config::Config;
-use etcd_pki::{ClusterMember, Error, PkiState, files, synchronize};
+use etcd_pki::{ClusterMember, Error, PkiState, Variables, files, synchronize};
 use etcd_platform::net::Url;
 
 const RESULT: &str = "This host is not a member of a cluster.";
@@ -17,6 +19,8 @@ const RESULT: &str = "This host is not a member of a cluster.";
 pub(crate) struct LeavePlan {
     config: Config,
     changes: Changes,
+    /// The variables of `backup.conf` that have the cluster's values.
+    backups: Vec<&'static str>,
     departure: Departure,
 }
 
@@ -46,6 +50,13 @@ pub(crate) async fn plan(host: &Host, force: bool) -> Outcome<LeavePlan> {
     } else {
         Changes::new()
     };
+    // Lines that stayed would count as the operator's in the next cluster.
+    let (own, state) = (host.own_variables()?, host.store.load().ok().flatten());
+    let committed = state.map(|it| it.settings.committed()).unwrap_or_default();
+    let is_of_cluster = |name: &&str| committed.get(*name) == Some(&own[*name]);
+    let server = variables::of_server().map(|(name, _)| name);
+    changes.extend(unset(&Vec::from_iter(server.filter(is_of_cluster))));
+    let backups = Vec::from_iter(variables::of_backups().filter(is_of_cluster));
     let original = if force {
         Box::pin(host.original()).await
     } else {
@@ -75,6 +86,7 @@ pub(crate) async fn plan(host: &Host, force: bool) -> Outcome<LeavePlan> {
     Ok(LeavePlan {
         config,
         changes,
+        backups,
         departure,
     })
 }
@@ -108,7 +120,7 @@ impl Plan for LeavePlan {
         if matches!(self.departure, Departure::Forced) {
             steps.then(async { host.write_journal(super::callers::LEFT, &()) });
         }
-        steps.forget_cluster_key()?;
+        steps.forget_cluster_backups(&self.backups)?;
         if pki.exists() && matches!(self.departure, Departure::Forced) {
             // These may be the only copies of the CA keys.
             let aside = data::aside(pki, &data::suffix("leave"));
@@ -183,12 +195,28 @@ async fn plan_removal(host: &Host, config: &Config, state: PkiState) -> Outcome<
     }
     if let Some(voter) = member.as_ref().filter(|member| !member.is_learner) {
         api.require_removable(voter.id, &members).await?;
+        require_other_archiver(host).await?;
     }
     Ok(Removal {
         state,
         members,
         member,
     })
+}
+
+/// Fails if the backups would end with this host.
+async fn require_other_archiver(host: &Host) -> Outcome {
+    if host.backup_location()?.is_none() || !service::is_started(ARCHIVER).await? {
+        return Ok(());
+    }
+    let survey = Survey::of(host, &Variables::new(), Scope::Cluster).await?;
+    let mut others = survey.hosts.iter().skip(1);
+    if others.any(|it| it.settings.is_archiving) || !survey.outdated.is_empty() {
+        return Ok(());
+    }
+    Err("no other host runs an archiver, so the backups would end: run etcd cluster set ETCD_BACKUP_TO=LOCATION first. To end them on \
+         purpose, run systemctl stop etcd-backup"
+        .into())
 }
 
 impl Plan for Removal {

@@ -55,7 +55,18 @@ impl Steps<'_> {
 }
 
 async fn await_turn_to_restart(host: &Host) -> Outcome {
-    if host.restarts_now || !service::is_ready(service::MEMBER).await? {
+    if service::is_ready(service::MEMBER).await? {
+        let waited = await_turn(host).await;
+        waited.map_err(|error| {
+            format!("{error}. Repeat this command later, or pass --restart-now")
+        })?;
+    }
+    Ok(())
+}
+
+/// Waits until the cluster can spare this host's member.
+pub(crate) async fn await_turn(host: &Host) -> Outcome {
+    if host.restarts_now {
         return Ok(());
     }
     let config = host.service_config()?.config;
@@ -69,7 +80,7 @@ async fn await_turn_to_restart(host: &Host) -> Outcome {
     let probes = join_all(stored.membership.voters().map(|voter| peers.probe(voter))).await;
     if probes.iter().any(Result::is_ok) {
         let waited = Box::pin(wait_for_turn(host, service::MEMBER, &config)).await;
-        waited.map_err(|error| format!("the member was not restarted: {error}. Repeat this command later, or pass --restart-now"))?;
+        waited.map_err(|error| format!("the member was not restarted: {error}"))?;
     }
     Ok(())
 }

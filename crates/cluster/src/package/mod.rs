@@ -19,7 +19,7 @@ use crate::arguments::PackageCommand;
 use crate::host::{Host, Outcome};
 pub use former::run_previous_program;
 pub(crate) use rpm::Veto;
-pub(crate) use running::{has_other_etcd, is_restart_pending};
+pub(crate) use running::{has_other_etcd, is_restart_pending, running_config};
 
 pub(crate) async fn run(host: &Host, command: PackageCommand) -> Outcome {
     match command {

@@ -96,6 +96,11 @@ pub(crate) async fn is_restart_pending(host: &Host, next: &Config) -> Outcome<bo
         || rows.any(|(_, (old, new))| old.value != new.value))
 }
 
+/// The configuration with which the member runs, if it does and that can be read.
+pub(crate) async fn running_config(host: &Host) -> Option<Config> {
+    MainProcess::of(host, MEMBER).await.ok()??.config(host).ok()
+}
+
 /// Whether the host has the unit, the process or the data of an etcd other than the packaged
 /// member.
 pub(crate) async fn has_other_etcd(host: &Host) -> Outcome<bool> {

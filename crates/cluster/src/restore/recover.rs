@@ -19,6 +19,7 @@ use crate::host::settings::{initial_cluster, url_list};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps};
+use crate::settings::apply::continue_backups;
 use crate::standby::RECOVERY;
 use crate::{data, standby};
 use etcd_base::types::{ClusterId, MemberId};
@@ -237,6 +238,9 @@ impl Plan for RecoverPlan {
             });
         }
         steps.then(async { host.clear_journal(RECOVERY) });
+        if self.is_managed {
+            steps.then(continue_backups(host));
+        }
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use crate::protocol::{Request, call};
 fn decision(request: &Request) -> [bool; 3] {
     match request {
         Request::Check { .. } | Request::Enroll { .. } => [false, true, false],
-        Request::Synchronize | Request::Locate => [false, false, true],
+        Request::Synchronize | Request::Locate | Request::Settings(_) => [false, false, true],
         // A random number, by which a clone is recognized.
         Request::Identify => [true; 3],
     }
@@ -42,6 +42,7 @@ async fn every_request_admits_only_its_callers() {
             Request::Identify,
             Request::Locate,
             Request::Synchronize,
+            Request::Settings(serde_json::Value::Null),
             check,
             enroll,
         ]

@@ -26,6 +26,10 @@ impl LocalMember for NoMember {
     async fn overview(&self) -> Result<Overview, String> {
         Ok(Overview::default())
     }
+
+    async fn settings(&self, task: serde_json::Value) -> Result<serde_json::Value, String> {
+        Ok(task)
+    }
 }
 
 struct TestHost {
@@ -372,6 +376,10 @@ impl LocalMember for MemberAt {
 
     async fn overview(&self) -> Result<Overview, String> {
         Ok(Overview::default())
+    }
+
+    async fn settings(&self, task: serde_json::Value) -> Result<serde_json::Value, String> {
+        Ok(task)
     }
 }
 
