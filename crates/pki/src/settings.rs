@@ -43,6 +43,13 @@ impl SettingChanges {
         self.0.get(id)
     }
 
+    pub fn why_rolled_back(&self, id: &str) -> Option<&str> {
+        match &self.get(id)?.stage {
+            ChangeStage::RolledBack(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
     /// Adds a change that supersedes all known ones, and returns its ID.
     pub fn add(&mut self, values: Variables, stage: ChangeStage) -> String {
         let id = format!("{:09}-{}", self.0.len() + 1, &random_hex()[..8]);

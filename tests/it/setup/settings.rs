@@ -253,6 +253,7 @@ fn a_member_cannot_make_another_host_run_a_command_or_write_elsewhere() {
     };
     let outside = b.path("outside").display().to_string();
     let inside = share.path().join("chosen").display().to_string();
+    a.etcd("cluster set ETCD_AUDIT_LOG=journal");
     let files = || (b.settings(), fs::read(b.path(BACKUP_SETTINGS)).ok(), pid(b));
     let before = files();
     for (name, value) in [

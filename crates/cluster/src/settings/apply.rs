@@ -17,15 +17,27 @@ use etcd_pki::{ChangeStage, Variables, files, now};
 use etcd_tools::backup::LOCATION_VARIABLE;
 
 /// Applies the committed changes and `trial`, and undoes those that were rolled back. A failure rolls
-/// `trial` back. `is_first` says that the operator has named the archive's location on this host.
+/// back the trials that it concerns. `is_first` says that the operator has named the archive's location on this host.
 pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> Outcome<Progress> {
     if let Err(reason) = local_status::require_member(host) {
         return Ok(Progress::Deferred(reason.to_string()));
     }
+    let (state, own) = (host.enrolled()?, host.own_variables()?);
+    // The command repeats its request when a restart has cut the connection.
+    if let Some(reason) = trial.and_then(|id| state.settings.why_rolled_back(id)) {
+        return Err(reason.into());
+    }
+    let mut written: Written = host.read_journal(JOURNAL)?.unwrap_or_default();
+    let mut backups = written.lacks(&state.settings, trial, &own);
+    let trials = backups.values().filter_map(|line| line.change());
+    let trials = trials.filter(|id| {
+        state
+            .settings
+            .get(id)
+            .is_some_and(|it| it.stage == ChangeStage::Trial)
+    });
+    let trials = Vec::from_iter(trials.map(str::to_owned));
     let applied = async {
-        let (state, own) = (host.enrolled()?, host.own_variables()?);
-        let mut written: Written = host.read_journal(JOURNAL)?.unwrap_or_default();
-        let mut backups = written.lacks(&state.settings, trial, &own);
         for (name, line) in backups.iter_mut().filter(|(_, line)| !line.is_undo) {
             line.value = host.localized(name, &line.value)?;
         }
@@ -37,12 +49,12 @@ pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> O
         configure_backups(host, &mut written, backups, &own, is_first).await
     };
     let applied = Box::pin(applied).await;
-    if let (Err(error), Some(trial)) = (&applied, trial) {
+    if let Err(error) = &applied {
+        let stage = ChangeStage::RolledBack(error.to_string());
         host.store.update(now(), |state| {
-            let reason = format!("{}: {error}", state.own()?.details.name);
-            Ok(state
-                .settings
-                .advance(trial, ChangeStage::RolledBack(reason)))
+            Ok(trials
+                .iter()
+                .for_each(|id| state.settings.advance(id, stage.clone())))
         })?;
     }
     applied

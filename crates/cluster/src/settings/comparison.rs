@@ -105,6 +105,7 @@ impl Survey {
                 }
             }
         }
+        differences.sort_unstable();
         differences
     }
 }
@@ -152,7 +153,9 @@ pub(crate) async fn show(host: &Host) -> Outcome {
     let differences = survey.differences(&committed);
     if differences.is_empty() {
         host.report.field("differences", json!([]));
-        let names = Vec::from_iter(survey.hosts.iter().map(|it| &*it.name)).join(", ");
+        let mut names = Vec::from_iter(survey.hosts.iter().map(|it| &*it.name));
+        names.sort_unstable();
+        let names = names.join(", ");
         host.report
             .line(format_args!("\nThese hosts agree: {names}."));
     } else {

@@ -37,6 +37,12 @@ pub(super) struct Line {
     entry: Entry,
 }
 
+impl Line {
+    pub(super) fn change(&self) -> Option<&str> {
+        self.entry.change.as_deref()
+    }
+}
+
 pub(super) type Lines = BTreeMap<String, Line>;
 
 impl Written {

@@ -276,9 +276,8 @@ async fn apply_on(host: &Host, target: &Response, trial: Option<&String>) -> Out
                 host.report.waiting(format!("for {}", target.name));
                 let synchronized = Box::pin(synchronize(&host.store, &details.peer_address)).await;
                 let state = host.store.state()?;
-                let change = trial.and_then(|id| state.settings.get(id));
-                if let Some(ChangeStage::RolledBack(reason)) = change.map(|it| &it.stage) {
-                    return Err(reason.clone().into());
+                if let Some(reason) = trial.and_then(|id| state.settings.why_rolled_back(id)) {
+                    return Err(reason.into());
                 }
                 let task = Task {
                     trial: trial.cloned(),
