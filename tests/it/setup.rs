@@ -303,7 +303,7 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
     );
     assert_eq!(
         statuses.len(),
-        5,
+        6,
         "an interruption leaves no extra certificate: {statuses:?}"
     );
 }

@@ -51,6 +51,7 @@ impl Command {
     pub(super) fn restarts_now(&self) -> bool {
         matches!(self, Self::Cluster { command: ClusterCommand::Init(Init { restart, .. })
             | ClusterCommand::Join(Join { restart, .. })
+            | ClusterCommand::Set { restart, .. }
             | ClusterCommand::Repair(Repair { restart, .. }), .. } if restart.restart_now)
     }
 
@@ -223,6 +224,8 @@ pub(super) enum ClusterCommand {
         /// A variable and its value, which is empty for the default
         #[arg(value_name = "NAME=VALUE", value_parser = assignment)]
         assignments: Vec<(String, String)>,
+        #[command(flatten)]
+        restart: RestartOption,
     },
     /// Carry out the task on standard input; run by etcd-settings.socket
     #[command(hide = true)]

@@ -99,10 +99,10 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
         Command::Cluster { command, .. } => match command {
             ClusterCommand::Init(options) => execute(host, init::plan(host, options)),
             ClusterCommand::Join(options) => execute(host, join::plan(host, options)),
-            ClusterCommand::Set { assignments } if assignments.is_empty() => {
+            ClusterCommand::Set { assignments, .. } if assignments.is_empty() => {
                 Box::pin(settings::show(host))
             }
-            ClusterCommand::Set { assignments } => {
+            ClusterCommand::Set { assignments, .. } => {
                 execute(host, settings::rollout::plan(host, assignments))
             }
             ClusterCommand::Apply => Box::pin(settings::task::work(host)),

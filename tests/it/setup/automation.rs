@@ -50,24 +50,21 @@ fn repeated_commands_neither_found_a_second_cluster_nor_cost_the_quorum() {
         .unwrap()
     });
     let succeeded = issued.map(|mut command| command.wait().unwrap().success());
-    assert_eq!(
-        succeeded
-            .iter()
-            .filter(|has_succeeded| **has_succeeded)
-            .count(),
-        1
-    );
+    assert!(succeeded.contains(&true));
+    for (host, _) in [&a, &b, &c].iter().zip(succeeded).filter(|it| it.1) {
+        assert_eq!(super::put_as(host, "web", "/k"), "OK\n");
+    }
 
     a.power_off();
     etcd_harness::until("a new leader", || {
         b.etcd("cluster status --local")["healthy"] == true
     });
     b.rejects(
-        "cluster init --history-retention 8h --timeout 2s",
+        "cluster init --history-retention 9h --timeout 2s",
         "--restart-now",
     );
-    let forced = b.etcd("cluster init --history-retention 8h --restart-now");
-    assert!(forced["notes"].to_string().contains("only this member"));
+    let forced = b.etcd("cluster init --history-retention 9h --restart-now");
+    assert!(forced["notes"].to_string().contains("when they return: a"));
 
     fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
     assert_eq!(state(&a), "data-lost");

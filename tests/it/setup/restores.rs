@@ -89,12 +89,21 @@ fn a_location_stays_with_its_cluster() {
     let (a, b, c) = (Host::new("a"), Host::new("b"), Host::new("c"));
     let backup_to = |host: &Host, name: &str| format!("--backup-to {}/{name}", path(host, "srv"));
     a.etcd(&format!("{INIT} {}", backup_to(&a, "a")));
-    let settings = || fs::read(a.path("etc/etcd/backup.conf")).unwrap();
+    let settings =
+        || etcd_config::variables(&fs::read(a.path("etc/etcd/backup.conf")).unwrap()).unwrap();
     let (before, mistyped) = (
         settings(),
         format!("{INIT} {}", backup_to(&a, "unwritable")),
     );
-    a.killed_after(&mistyped, |step| step.contains("set the archive"));
+    let mut command = a
+        .command(env!("CARGO_BIN_EXE_etcd"), &mistyped)
+        .spawn()
+        .unwrap();
+    while settings() == before && command.try_wait().unwrap().is_none() {
+        std::thread::yield_now();
+    }
+    command.kill().unwrap();
+    command.wait().unwrap();
     assert!(!a.run(&mistyped).status.success() && settings() == before);
 
     for host in [&b, &c] {
@@ -162,8 +171,11 @@ fn a_member_with_the_default_id_returns_to_its_earlier_location() {
 fn the_latest_state_includes_the_writes_of_every_member() {
     let (a, b) = (Host::new("a"), Host::new("b"));
     let first = a.etcd(&format!("{INIT} --backup-to {}", path(&a, "srv/archive")));
+    std::os::unix::fs::symlink(a.path("srv"), b.path("srv")).unwrap();
     b.etcd(&format!("cluster join {}", token(&first)));
-    a.systemctl("stop etcd-backup.service");
+    for host in [&a, &b] {
+        host.systemctl("stop etcd-backup.service");
+    }
     put(&b, "unarchived");
     b.systemctl("stop etcd.service");
     a.power_off();

@@ -235,7 +235,14 @@ fn a_joining_host_is_no_way_around_the_clusters_settings() {
 #[test]
 fn a_member_cannot_make_another_host_run_a_command_or_write_elsewhere() {
     let share = tempfile::tempdir().unwrap();
-    let [a, b] = &cluster(["a", "b"].map(|name| sharing(&share, name)));
+    let hosts = ["a", "b"].map(|name| sharing(&share, name));
+    for host in &hosts {
+        host.set(&format!(
+            "ETCD_AUDIT_LOG={}\nETCD_AUDIT_LOG_EVENTS=writes",
+            host.path("audit.log").display()
+        ));
+    }
+    let [a, b] = &cluster(hosts);
     let (store, victim) = (
         PkiStore::below(&a.path("")),
         PkiStore::below(&b.path("")).state().unwrap(),
@@ -253,7 +260,7 @@ fn a_member_cannot_make_another_host_run_a_command_or_write_elsewhere() {
     };
     let outside = b.path("outside").display().to_string();
     let inside = share.path().join("chosen").display().to_string();
-    a.etcd("cluster set ETCD_AUDIT_LOG=journal");
+
     let files = || (b.settings(), fs::read(b.path(BACKUP_SETTINGS)).ok(), pid(b));
     let before = files();
     for (name, value) in [

@@ -114,6 +114,8 @@ impl Plan for LeavePlan {
             steps.stop(unit);
         }
         steps.stop_member();
+        // A removed member exits with an error. This fails if the unit is not loaded.
+        steps.then(async { Ok(drop(service::systemctl(&["reset-failed", MEMBER]).await)) });
         steps.set_aside(&self.config, "leave");
         steps.configure(self.changes.clone(), false)?;
         steps.then(async { host.clear_journal("") });

@@ -56,10 +56,7 @@ impl Steps<'_> {
 
 async fn await_turn_to_restart(host: &Host) -> Outcome {
     if service::is_ready(service::MEMBER).await? {
-        let waited = await_turn(host).await;
-        waited.map_err(|error| {
-            format!("{error}. Repeat this command later, or pass --restart-now")
-        })?;
+        await_turn(host).await?;
     }
     Ok(())
 }
@@ -80,7 +77,7 @@ pub(crate) async fn await_turn(host: &Host) -> Outcome {
     let probes = join_all(stored.membership.voters().map(|voter| peers.probe(voter))).await;
     if probes.iter().any(Result::is_ok) {
         let waited = Box::pin(wait_for_turn(host, service::MEMBER, &config)).await;
-        waited.map_err(|error| format!("the member was not restarted: {error}"))?;
+        waited.map_err(|error| format!("the member was not restarted: {error}. Repeat this command later, or pass --restart-now"))?;
     }
     Ok(())
 }
