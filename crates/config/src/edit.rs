@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use super::environment_file::{EnvironmentFileError, Parsed, parse};
 
 /// Returns the file with these variables set or, for `None`, no longer set. A replaced line stays
-/// as a comment.
+/// as a comment, until its successor is replaced. A new variable takes the place of its first
+/// commented line, which would have no effect if it were uncommented later.
 pub fn edit(
     file: &[u8],
     changes: &[(&str, Option<&str>)],
@@ -43,12 +44,27 @@ pub fn edit(
         };
         let old = before.assignments.iter().filter(|it| it.name == name);
         let old: Vec<_> = old.map(|it| it.line - 1).collect();
+        // Before systemd 254, a comment that ends in a backslash includes the next line.
+        let is_continued = |at| {
+            before
+                .open_comments
+                .iter()
+                .any(|it| [at, at + 1].contains(it))
+        };
+        let prefix = format!("#{name}=");
+        let is_commented =
+            |at: &usize| lines[*at].starts_with(prefix.as_bytes()) && !is_continued(*at);
+        let commented = Vec::from_iter((0..lines.len()).filter(is_commented));
         for &at in &old {
+            for earlier in (0..at).rev().take_while(|it| commented.contains(it)) {
+                lines[earlier].clear();
+            }
             lines[at].insert(0, b'#');
         }
-        match old.last() {
-            Some(&at) => append(&mut lines[at], &assignment, newline),
-            None => appended.push_str(&assignment),
+        match (old.last(), commented.first()) {
+            (Some(&at), _) => append(&mut lines[at], &assignment, newline),
+            (None, Some(&at)) => lines[at] = assignment.into_bytes(),
+            (None, None) => appended.push_str(&assignment),
         }
     }
     let mut edited = lines.concat();
@@ -128,6 +144,28 @@ mod tests {
             edit(b"", &[("A", Some("1\nB=2"))]),
             Err(EnvironmentFileError::ControlCharacter { name: "A".into() })
         );
+    }
+
+    #[test]
+    fn a_new_variable_takes_the_place_of_its_sample() {
+        for (file, edited) in [
+            ("# Text\n#A=\"0\"\n\n#AB=0\n", "# Text\nA=\"1\"\n\n#AB=0\n"),
+            ("#A=x\r\n#A=y", "A=\"1\"\r\n#A=y"),
+            ("# A=x is an example\n", "# A=x is an example\nA=\"1\"\n"),
+            ("#\\\n#A=x\n", "#\\\n#A=x\nA=\"1\"\n"),
+        ] {
+            let result = edit(file.as_bytes(), &[("A", Some("1"))]).unwrap();
+            assert_eq!(String::from_utf8(result).unwrap(), edited);
+        }
+    }
+
+    #[test]
+    fn only_the_last_replaced_line_stays() {
+        let mut file = b"# Text\n#A=older\n#A=old\nA=0\n#B=0\n".to_vec();
+        for value in [Some("1"), None, Some("2"), Some("3"), Some("4")] {
+            file = edit(&file, &[("A", value)]).unwrap();
+        }
+        assert_eq!(file, b"# Text\n#A=\"3\"\nA=\"4\"\n#B=0\n");
     }
 
     proptest! {
