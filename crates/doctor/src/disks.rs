@@ -38,7 +38,7 @@ fn corruption(metrics: &Metrics) -> Option<Diagnostic> {
     let has = |file| metrics.value_of("etcd_disk_damaged_files", "file", file) == Some(1.0);
     let problem = match (has("database"), has("wal")) {
         (true, _) => "the database is damaged on disk".to_owned(),
-        (_, true) => "the WAL is damaged on disk: the member may not survive a restart".to_owned(),
+        (_, true) => "the WAL is damaged on disk, or files of it were deleted: the member may not survive a restart".to_owned(),
         _ if values > 0.0 => format!("values that are damaged on disk: {values}"),
         _ => return None,
     };

@@ -223,3 +223,28 @@ fn an_offline_snapshot_replaces_a_database_only_if_it_is_complete_and_committed(
     member.restart();
     assert_intact(member);
 }
+
+#[test]
+fn a_deleted_segment_is_reported_and_replaced_without_a_scrub() {
+    let mut member = Member::start(&["--scrub-interval=0"]);
+    fill(&member);
+    fs::remove_file(segment(&member)).unwrap();
+    wait_for("the finding", || {
+        member.ctl("doctor").text().find("[disk-repaired]")
+    });
+    member.kill();
+    member.restart();
+    assert_intact(&member);
+}
+
+#[test]
+fn a_member_whose_wal_directory_is_deleted_says_so_and_keeps_serving() {
+    let member = Member::start(&["--scrub-interval=0"]);
+    fill(&member);
+    fs::remove_dir_all(member_dir(&member).join("wal")).unwrap();
+    wait_for("the finding", || {
+        member.ctl("doctor").text().find("[disk-damaged]")
+    });
+    assert!(ctl(&member, "scrub").unwrap_err().contains("is missing"));
+    assert_intact(&member);
+}

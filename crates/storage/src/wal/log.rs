@@ -353,6 +353,12 @@ impl Wal {
         Ok((freed_bytes, None))
     }
 
+    /// Whether a segment that a restart needs has been deleted. Writes do not notice that.
+    pub fn has_lost_segments(&self) -> bool {
+        let listed = segment::list(&*self.disk, &self.dir);
+        listed.is_ok_and(|names| self.segments.iter().any(|it| !names.contains(&it.name)))
+    }
+
     /// Begins to verify everything that is durable now.
     pub fn scrub(&self) -> Result<LogScrub, WalError> {
         let held = self.segments.iter().map(|segment| segment.name).collect();

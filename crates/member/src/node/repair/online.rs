@@ -7,6 +7,7 @@
 //! A member whose database is still usable stops for that only if the cluster can spare it and can
 //! help.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -41,6 +42,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 const FAILURE_PAUSE: Duration = Duration::from_secs(3600);
 /// Minimum time between the start and a scrub.
 const START_PAUSE: Duration = Duration::from_secs(10);
+/// How often the WAL's directory is searched for deleted segments.
+const LISTING_INTERVAL: Duration = Duration::from_secs(5);
 /// How often, and at which interval, a retirement of segments waits for its snapshot record.
 const RETIRE_ATTEMPTS: u32 = 100;
 const RETIRE_INTERVAL: Duration = Duration::from_millis(50);
@@ -81,6 +84,7 @@ pub struct Repairs {
     tracker: Arc<RepairTracker>,
     stored: StoredValues,
     scrubber: Scrubber,
+    wal_dir: PathBuf,
     /// Whether corruption is repaired, and not only reported.
     is_enabled: bool,
 }
@@ -111,6 +115,7 @@ impl Repairs {
             tracker,
             stored,
             scrubber,
+            wal_dir: settings.wal_dir.clone(),
             is_enabled,
         }
     }
@@ -290,6 +295,13 @@ impl Repairs {
     /// Verifies the log, and retires corrupt segments: a running member has in memory what it needs
     /// of them. Returns the number of bytes verified.
     async fn repair_log(&self) -> Result<u64, BoxError> {
+        // A repair would fail to create a segment, and so end the process that still has the data.
+        if !tokio::fs::try_exists(&self.wal_dir).await? {
+            let reason = format!("{} is missing", self.wal_dir.display());
+            self.tracker
+                .update(|state| state.log_corruption = Some(reason));
+            return Ok(0);
+        }
         loop {
             let (bytes, corrupt) = self.scrubber.log().await?;
             let reason = corrupt.as_ref().map(|corrupt| corrupt.reason.clone());
@@ -382,6 +394,17 @@ impl Repairs {
             )
             .ok()?;
         Some(Failure::NeedsRebuild { cause })
+    }
+
+    /// Has deleted segments reported and repaired long before the next scrub.
+    pub(crate) async fn watch_segments(self: Arc<Self>) {
+        loop {
+            sleep(LISTING_INTERVAL).await;
+            let has_lost = self.storage.with_wal(|wal| Ok(wal.has_lost_segments()));
+            if matches!(has_lost.await, Ok(true)) && self.state().log_corruption.is_none() {
+                self.suspect_log(0);
+            }
+        }
     }
 
     /// Never ends.

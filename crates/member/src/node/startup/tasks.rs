@@ -132,6 +132,7 @@ fn chosen(node: &Node) -> impl Iterator<Item = Task> {
             background::fast_forward_first_election(observer(), node.proposals.clone(), ticks)
                 .boxed()
         }),
+        Some(node.repairs.clone().watch_segments().boxed()),
         (settings.scrub_interval)
             .map(|interval| node.repairs.clone().scrub_periodically(interval).boxed()),
         (settings.witness.location.clone()).map(|location| {
