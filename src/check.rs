@@ -204,7 +204,7 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Diagnostic>, Option<Membe
     let stored = summary.as_ref().map(|it| (it.member_id, &it.membership));
     // Everything else would be a consequence.
     if stored.is_some_and(|(id, membership)| pitfalls::is_locked_out(config, id, membership)) {
-        return (vec![pitfalls::lost_settings()], None);
+        return (vec![pitfalls::lost_settings(&config.settings)], None);
     }
     found.extend(pitfalls::diagnose(config, stored, &check.unread_files));
     if let Ok(loaded) = store::peek(&RealDisk, &config.member.member_dir()) {

@@ -250,7 +250,7 @@ impl Startup<'_> {
         }
         let (id, view) = (running.handle.identity().member_id, running.handle.view());
         if pitfalls::is_locked_out(self.config, id, &view.membership) {
-            return Err(Refusal::lasting(pitfalls::lost_settings()).into());
+            return Err(Refusal::lasting(pitfalls::lost_settings(&self.config.settings)).into());
         }
         Ok(running)
     }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::inspectpb::UsageEntry;
 use etcd_member::node::NodeHandle;
-use etcd_platform::diagnostic::{Code, Diagnostic};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 
 /// Percentage of the quota at which the first warning is logged.
 const WARNING_PERCENT: i64 = 80;
@@ -20,16 +20,19 @@ pub(super) struct QuotaWarning {
     low: (i64, Timestamp),
     told_percent: i64,
     finding: Option<Diagnostic>,
+    /// How to raise the quota.
+    raise: String,
 }
 
 impl QuotaWarning {
     /// A quota of 0 means none.
-    pub(super) fn new(quota_bytes: u64) -> Self {
+    pub(super) fn new(quota_bytes: u64, raise: Option<Fix>) -> Self {
         Self {
             quota_bytes: i64::try_from(quota_bytes).unwrap_or(i64::MAX),
             low: (i64::MAX, Timestamp::now()),
             told_percent: 0,
             finding: None,
+            raise: raise.map_or("raise --quota-backend-bytes".into(), |it| it.to_string()),
         }
     }
 
@@ -78,12 +81,13 @@ impl QuotaWarning {
             "largest-prefix" = prefix,
             "live-size" = %live,
             "history-size" = %history,
-            fix = "see etcdctl usage for details; compact history, delete keys, or raise --quota-backend-bytes",
+            fix = format!("see etcdctl usage for details; compact history, delete keys, or {}", self.raise),
             "the database is filling up"
         );
         let text = format!(
             "the database is {percent} % full; the largest share is in {prefix} ({live}, and {history} of history): see \
-                 etcdctl usage, or raise --quota-backend-bytes"
+                 etcdctl usage, or {}",
+            self.raise
         );
         self.finding = Some(Diagnostic::warning(Code::QuotaHigh, text));
     }
@@ -103,7 +107,7 @@ mod tests {
             running.spawn_tasks();
             running.ready().await.unwrap();
             let node = running.handle.clone();
-            let mut quota_warning = QuotaWarning::new(1_000_000);
+            let mut quota_warning = QuotaWarning::new(1_000_000, None);
             let mut found = Vec::new();
             for number in 0..10 {
                 let key = format!("/jobs/done/{number}");

@@ -58,10 +58,13 @@ impl Line {
         problems: Problems,
     ) -> Self {
         let quota_bytes = config.storage.quota_bytes.unwrap_or(0);
+        let raise = config
+            .settings
+            .set_in_cluster("quota-backend-bytes", "BYTES");
         Self {
             node,
             quota_bytes,
-            quota_warning: QuotaWarning::new(quota_bytes),
+            quota_warning: QuotaWarning::new(quota_bytes, raise),
             unprotected: config.unprotected(),
             tls,
             problems,

@@ -10,6 +10,7 @@ use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::Backup;
 use etcd_cli::counted;
+use etcd_config::diagnostics::pitfalls::lost_settings;
 use etcd_core::membership::Member;
 use etcd_doctor::{self as doctor, EndpointFacts, Facts, member_label};
 use etcd_member::node::BackupTable;
@@ -103,7 +104,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
         ));
     } else if host.store.directory().exists() && config.peer_tls.cert_file.is_none() {
         host.report
-            .note("this host's settings do not have its certificates: run etcd cluster repair");
+            .note(lost_settings(&config.settings).to_string());
     }
     if let Some(reason) = peers.refusal.get() {
         host.report.note(format!(

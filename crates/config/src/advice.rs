@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::model::Config;
+use crate::model::{Config, ENROLLED_PEER_CERT};
 use crate::options::Opt;
 use crate::settings::{Origin, Settings};
 use crate::table::{OPTIONS, position};
@@ -94,6 +94,19 @@ impl Settings {
                 Place::Variable(None) | Place::CommandLine => None,
             },
         })
+    }
+
+    /// Whether the member has the certificates of `etcd cluster`.
+    pub(crate) fn is_enrolled(&self) -> bool {
+        Path::new(self.text("peer-cert-file")).ends_with(ENROLLED_PEER_CERT)
+    }
+
+    /// On an enrolled host, the command that changes an option of the cluster. It needs running
+    /// members, so it is no fix for one that cannot start.
+    pub fn set_in_cluster(&self, option: &'static str, value: &str) -> Option<Fix> {
+        let assignment = format!("{}={value}", find(option)?.variable());
+        self.is_enrolled()
+            .then(|| Fix::run(&["etcd", "cluster", "set", &assignment]))
     }
 
     /// The step that starts the member.

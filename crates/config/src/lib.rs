@@ -92,9 +92,9 @@ pub use sample::Description;
 pub use saved::{SavedSettings, UnknownChanges};
 pub use scope::cluster_options;
 pub use secrets::{command_line, secret, without_password};
-pub use service::{SETTINGS_FILE, ServiceConfig, ServiceError};
+pub use service::{ServiceConfig, ServiceError};
 pub use settings::Settings;
-pub use sources::Sources;
+pub use sources::{SETTINGS_FILE, Sources};
 pub use unit::{Unit, UnitError};
 
 /// What the process is to do.

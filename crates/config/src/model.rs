@@ -20,6 +20,8 @@ use etcd_platform::net::{Url, url};
 use etcd_platform::tls;
 use etcd_platform::traces::TraceOptions;
 
+pub(crate) const ENROLLED_PEER_CERT: &str = "etc/etcd/pki/cluster/peer.crt";
+
 /// The complete configuration of a member.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -86,7 +88,7 @@ impl Config {
     /// Whether the member uses the certificates of `etcd cluster`.
     pub fn is_enrolled(&self) -> bool {
         let file = self.peer_tls.cert_file.as_ref();
-        file.is_some_and(|it| it.ends_with("etc/etcd/pki/cluster/peer.crt"))
+        file.is_some_and(|it| it.ends_with(ENROLLED_PEER_CERT))
     }
 
     pub fn learners_max(&self) -> usize {

@@ -7,12 +7,9 @@ use std::path::{Path, PathBuf};
 use super::inspect::examine;
 use super::model::Config;
 use super::process;
-use super::sources::Sources;
+use super::sources::{SETTINGS_FILE, Sources};
 use super::unit::{Unit, UnitError, Unresolved};
 use etcd_platform::diagnostic::Diagnostic;
-
-/// The file that the manual tells operators to edit.
-pub const SETTINGS_FILE: &str = "/etc/etcd/config/etcd.conf";
 
 /// Why the configuration of a service or of its process is unknown, or cannot be kept.
 #[derive(Debug, thiserror::Error)]

@@ -4,6 +4,9 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+/// The file that the manual tells operators to edit.
+pub const SETTINGS_FILE: &str = "/etc/etcd/config/etcd.conf";
+
 /// Inputs of the configuration: those of the process, or a test's.
 pub struct Sources<'a> {
     /// The command line, program name first.

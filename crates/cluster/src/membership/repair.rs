@@ -48,6 +48,13 @@ pub(crate) async fn plan(host: &Host, options: Repair) -> Outcome<RepairPlan> {
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
+    // Before the data is examined, because the file may also hide the data directory.
+    if host.store.directory().exists()
+        && config.peer_tls.cert_file.is_none()
+        && !config.peer_tls.auto_tls
+    {
+        repair_host::reject_yaml(&config)?;
+    }
     let has_cluster = host.store.directory().exists() || config.settings.is_set("initial-cluster");
     if !has_cluster && !config.member.member_dir().exists() && !options.replace {
         host.report

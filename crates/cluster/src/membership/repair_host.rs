@@ -19,7 +19,7 @@ use crate::host::{Host, Outcome};
 use crate::plan::Steps;
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
-use etcd_config::diagnostics::quota;
+use etcd_config::diagnostics::{pitfalls, quota};
 use etcd_pki::{ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, synchronize};
 use etcd_platform::net::Url;
 use etcd_storage::store;
@@ -98,6 +98,7 @@ pub(crate) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
         || !advertises(&config, &details);
     let mut settings = None;
     if is_misconfigured {
+        reject_yaml(&config)?;
         if !host.is_configured(&config) {
             require_room(&config, own.is_learner)?;
             host.report.note("other settings that were overwritten, such as compaction, quota and metrics, are not restored: compare with another host");
@@ -214,6 +215,14 @@ impl HostRepair {
                 });
             }
         }
+    }
+}
+
+/// Fails if the member would ignore the variables that a repair writes.
+pub(super) fn reject_yaml(config: &Config) -> Outcome {
+    match pitfalls::yaml_on_enrolled_host(&config.settings) {
+        Some(problem) => Err(problem.to_string().into()),
+        None => Ok(()),
     }
 }
 

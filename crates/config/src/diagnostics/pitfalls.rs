@@ -6,6 +6,7 @@ use crate::advice::member_command;
 use crate::model::{Config, Tls};
 use crate::process::host_root;
 use crate::settings::Settings;
+use crate::sources::SETTINGS_FILE;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_pki::PkiStore;
@@ -24,9 +25,24 @@ fn repair() -> Fix {
 }
 
 /// The error of a member that [`is_locked_out`].
-pub fn lost_settings() -> Diagnostic {
+pub fn lost_settings(settings: &Settings) -> Diagnostic {
+    if let Some(problem) = yaml_on_enrolled_host(settings) {
+        return problem;
+    }
     let fix = repair().remarking("keep configuration management from overwriting the settings");
     Diagnostic::critical(Code::SettingsLost, LOST_SETTINGS).with_fix(fix)
+}
+
+/// Why the member of an enrolled host lacks its settings, if it reads a YAML file.
+pub fn yaml_on_enrolled_host(settings: &Settings) -> Option<Diagnostic> {
+    let file = settings.yaml_file()?.display();
+    let text = format!(
+        "the member reads the YAML file {file}, and so ignores the variables that etcd cluster sets"
+    );
+    let fix = format!(
+        "remove ETCD_CONFIG_FILE or --config-file, and move the YAML file's settings to {SETTINGS_FILE}"
+    );
+    Some(Diagnostic::critical(Code::SettingsLost, text).with_fix(fix))
 }
 
 /// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings
@@ -40,7 +56,7 @@ pub fn diagnose(
     if own.is_some_and(|own| has_lost_tls_settings(config, own)) {
         return vec![Diagnostic {
             code: Code::PeerScheme,
-            ..lost_settings().critical_if(false)
+            ..lost_settings(&config.settings).critical_if(false)
         }];
     }
     let members = stored
@@ -141,19 +157,45 @@ fn rejected(
     (!reasons.is_empty()).then(|| problem.about(settings.subject(&options)))
 }
 
+/// Replaces the fix for a certificate that the host's agent issues, and would overwrite.
+fn reissue(
+    config: &Config,
+    options: &ServerOptions,
+    hosts: &[&str],
+    problem: Diagnostic,
+) -> Diagnostic {
+    let directory = config.peer_tls.cert_file.as_deref().and_then(Path::parent);
+    let is_restricted =
+        !options.allowed_common_names.is_empty() || !options.allowed_host_names.is_empty();
+    if !config.is_enrolled() || options.cert_file.parent() != directory || is_restricted {
+        return problem;
+    }
+    let missing = hosts.iter().filter(|host| {
+        let reasons = tls::server_rejections(options, &[host], Roots::Unknown);
+        reasons.iter().any(Rejection::is_about_host)
+    });
+    let names = Vec::from_iter(missing.flat_map(|host| ["--san", host]));
+    problem.with_fix(match names[..] {
+        [] => repair(),
+        _ => Fix::run(&[&["etcd", "cluster", "init"], &names[..]].concat())
+            .remarking("or correct the advertised URLs"),
+    })
+}
+
 fn client_certificate(config: &Config) -> Vec<Diagnostic> {
     let Some(options) = listener("client", &config.client_tls, &config.listen.client_urls) else {
         return Vec::new();
     };
     let hosts = tls_hosts(&config.cluster.advertise_client_urls);
     let reasons = tls::server_rejections(&options, &hosts, Roots::Unknown);
-    Vec::from_iter(rejected(
+    let problem = rejected(
         &config.settings,
         "clients",
         "cert-file",
         &options.cert_file,
         &reasons,
-    ))
+    );
+    Vec::from_iter(problem.map(|it| reissue(config, &options, &hosts, it)))
 }
 
 /// Assumes that the other members have the same CA file and restrictions.
@@ -195,6 +237,7 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Diagnostic> {
         &options.cert_file,
         &as_server,
     );
+    let of_server = of_server.map(|it| reissue(config, &options, &hosts, it));
     of_server.into_iter().chain(of_client).collect()
 }
 

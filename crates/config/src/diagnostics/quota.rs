@@ -27,11 +27,39 @@ pub fn problem(config: &Config, content_bytes: u64, is_harmless: bool) -> Option
         if is_certain { "would" } else { "may" }
     );
     let enough = content_bytes.saturating_mul(2).div_ceil(GIB).max(2) * GIB;
-    let fix = config.settings.assign(OPTION, &enough.to_string()).explained(
+    let (settings, enough) = (&config.settings, enough.to_string());
+    let in_cluster = settings
+        .set_in_cluster(OPTION, &enough)
+        .filter(|_| !is_certain);
+    let fix = in_cluster.unwrap_or_else(|| settings.assign(OPTION, &enough)).explained(
         "compact the history, or raise the quota, which is in bytes and should be equal on all members; for example,",
     );
     let problem = Diagnostic::warning(Code::QuotaHigh, text)
         .with_fix(fix)
         .critical_if(is_certain);
     Some(problem.about(config.settings.subject(&[OPTION])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_enrolled_host_changes_the_cluster_unless_its_member_must_not_start() {
+        let enrolled = ["--peer-cert-file=/etc/etcd/pki/cluster/peer.crt"];
+        for (flags, bytes, is_for_cluster) in [
+            (&enrolled[..], 2 * GIB, true),
+            (&enrolled, 4 * GIB, false),
+            (&[], 2 * GIB, false),
+        ] {
+            let text = problem(&crate::tests::config_of(flags), bytes, false)
+                .unwrap()
+                .to_string();
+            assert_eq!(
+                text.contains("`etcd cluster set ETCD_QUOTA_BACKEND_BYTES="),
+                is_for_cluster,
+                "{text}"
+            );
+        }
+    }
 }

@@ -125,10 +125,19 @@ fn lost_in(
             "this comment ends in a backslash: before systemd 254, it continues on the next line";
         line(*number, text.to_owned(), "remove the backslash".to_owned())
     });
+    let overridden = parsed.assignments.iter().filter_map(|earlier| {
+        let Assignment { name, value, .. } = earlier;
+        let last = parsed.assignments.iter().rfind(|it| it.name == *name)?;
+        let (ignored, used) = (earlier.line, last.line);
+        let text = format!("{name} is set twice: line {used} overrides line {ignored}");
+        let fix = keeping_data(name, "remove one of the two lines".to_owned());
+        (last.value != *value).then(|| line(ignored, text, fix))
+    });
     open.chain(skipped)
         .chain(misnamed)
         .chain(commented)
         .chain(comments)
+        .chain(overridden)
         .collect()
 }
 
@@ -244,6 +253,10 @@ fn odd_retention(settings: &Settings) -> Option<Diagnostic> {
             "write a duration such as 8h; for a number of revisions, set auto-compaction-mode to revision",
         ),
         _ => return None,
+    };
+    let fix = match settings.set_in_cluster("auto-compaction-retention", "VALUE") {
+        Some(command) => command.remarking(fix),
+        None => fix.into(),
     };
     Some(Diagnostic::warning(Code::IneffectiveSetting, text).with_fix(fix))
 }
