@@ -217,7 +217,7 @@ fn best_backups(reports: &Reports) -> Vec<Backup> {
     .collect()
 }
 
-/// For visitors who may not read all keys: without errors, prefixes and paths.
+/// For visitors who may not read all keys: without errors, prefixes, paths and settings.
 fn concealed(reports: &Reports) -> Reports {
     let mut reports = reports.clone();
     for report in reports.iter_mut().flat_map(|(_, report)| report) {
@@ -225,6 +225,7 @@ fn concealed(reports: &Reports) -> Reports {
         let lines = report.metrics.split_inclusive('\n');
         report.metrics = lines.filter(|line| !is_private(line)).collect();
         report.backups.iter_mut().for_each(Backup::conceal_error);
+        report.settings = None;
     }
     reports
 }

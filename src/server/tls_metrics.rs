@@ -1,8 +1,11 @@
 //! Metrics of certificates that the listeners do not report themselves.
 
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
 
+use nix::errno::Errno;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, socket};
 use parking_lot::Mutex;
 
 use etcd_config::Config;
@@ -29,6 +32,16 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
             .cluster_crl_ignored
             .with(&[])
             .set(is_ignored.into());
+    }
+    if config.is_enrolled() {
+        let agent = etcd_config::host_root().join(etcd_pki::AGENT_SOCKET);
+        metrics::global().on_gather(move |metrics| {
+            let is_stopped = matches!(
+                try_connect(&agent),
+                Err(Errno::ENOENT | Errno::ECONNREFUSED)
+            );
+            metrics.agent_running.with(&[]).set((!is_stopped).into());
+        });
     }
     let exported = Mutex::new(Vec::<[String; 2]>::new());
     metrics::global().on_gather(move |metrics| {
@@ -86,6 +99,13 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
             .retain(|it| superseded.iter().any(|labels| labels == it));
         metrics.superseded_certificates.set_ones(superseded);
     });
+}
+
+/// Does not wait for a listener that hangs.
+fn try_connect(path: &Path) -> nix::Result<()> {
+    let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+    let socket = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
+    connect(socket.as_raw_fd(), &UnixAddr::new(path)?)
 }
 
 fn trusts_client_ca(config: &Config, store: &PkiStore) -> bool {

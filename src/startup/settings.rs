@@ -66,6 +66,7 @@ pub(crate) fn node(config: &Config) -> Result<node::Settings, StartupError> {
         scrub_interval: Some(config.storage.scrub_interval).filter(|it| !it.is_zero()),
         auto_compaction,
         compacts_early: config.storage.compacts_early,
+        compared: config.compared_settings(),
         is_read_replica: config.cluster.is_read_replica,
         drops_v2_keys: config.storage.drops_v2_keys,
         compaction_pause: config.storage.compaction_pause,

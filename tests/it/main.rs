@@ -16,6 +16,7 @@ mod conventions;
 mod ctl_input;
 mod diagnostics;
 mod disks;
+mod doctor;
 mod durability;
 mod entries;
 mod failover;

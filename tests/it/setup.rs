@@ -3,6 +3,7 @@
 
 mod automation;
 mod day_two;
+mod findings;
 mod host;
 mod keys;
 mod mistakes;

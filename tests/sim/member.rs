@@ -192,6 +192,7 @@ impl Member {
             page_cache_bytes_max: 1 << 20,
             bootstrap_defrag_threshold_bytes: 0,
             compacts_early: true,
+            compared: Vec::new(),
             is_read_replica: true,
             memory_budget_bytes: 256 << 20,
             drops_v2_keys: false,

@@ -15,6 +15,7 @@ use etcd_base::pb::inspectpb::{
 };
 use etcd_base::pb::inspectpb::{
     ChangeTimesRequest, ChangeTimesResponse, RevisionAtRequest, RevisionAtResponse,
+    SettingsRequest, SettingsResponse,
 };
 use tonic::{Status, Streaming};
 
@@ -106,6 +107,7 @@ calls! {
     clients Safe "Inspection/Clients" ClientsRequest => ClientsResponse;
     quotas Safe "Inspection/Quotas" QuotasRequest => QuotasResponse;
     scrub Safe "Inspection/Scrub" ScrubRequest => ScrubResponse;
+    settings Safe "Inspection/Settings" SettingsRequest => SettingsResponse;
 }
 
 calls! {

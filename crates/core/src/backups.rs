@@ -10,6 +10,8 @@ use etcd_base::pb::inspectpb::Backup;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
 
+/// The file in the member's directory that has the table.
+pub const FILE_NAME: &str = "backup-reports";
 /// Entries kept, including tombstones. Those with the oldest reports are dropped.
 pub const ENTRIES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 255;

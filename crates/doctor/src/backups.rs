@@ -19,7 +19,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     let mut findings: Vec<_> = table.active().filter_map(|it| judge(it, &table)).collect();
-    findings.extend(table.active().filter_map(|it| lost(it, facts)));
+    findings.extend(table.active().filter_map(|it| lost(it, &table, facts)));
     findings.extend(table.active().filter_map(unverified));
     findings.extend(table.active().filter_map(|it| unencrypted(it, &table)));
     findings.extend(table.active().filter_map(verification));
@@ -36,16 +36,23 @@ pub(super) fn subject(backup: &Backup) -> String {
     format!("{kind} backup on {}", escaped(&backup.archiver))
 }
 
-fn lost(backup: &Backup, facts: &Facts) -> Option<Diagnostic> {
-    let is_removed =
-        !facts.members.is_empty() && facts.members.iter().all(|it| it.id != backup.member_id);
-    (backup.member_id != 0 && is_removed && !backup.is_running()).then(|| {
-        let problem = "it last reported to a member that has since been removed or replaced";
-        let fix = Fix::citing(
-            "a new host does not inherit backups: run `{}` there, or enable etcd-backup.timer",
-            &[&["etcd", "cluster", "init", "--backup-to", "LOCATION"]],
-        );
-        Diagnostic::notice(Code::ArchiverLost, problem)
+fn lost(backup: &Backup, table: &BackupTable, facts: &Facts) -> Option<Diagnostic> {
+    let is_orphan = |backup: &Backup| {
+        let mut members = facts.members.iter();
+        backup.member_id != 0 && members.len() > 0 && members.all(|it| it.id != backup.member_id)
+    };
+    // A script on another host may report to another member next time, but only in an hour.
+    let may_continue = backup.is_snapshot_only && backup.is_running() && !facts.is_enrolled();
+    let (severity, rest) = if table.active().all(is_orphan) && !may_continue {
+        (Severity::Warning, ", and no other backup remains")
+    } else {
+        (!backup.is_running()).then_some((Severity::Notice, ""))?
+    };
+    is_orphan(backup).then(|| {
+        let problem =
+            format!("it last reported to a member that has since been removed or replaced{rest}");
+        let fix = "a new host does not inherit backups: see /usr/share/doc/etcd-server/backup.md";
+        Diagnostic::new(severity, Code::ArchiverLost, problem)
             .about(Subject::named(subject(backup)))
             .with_fix(fix)
     })
@@ -63,19 +70,10 @@ fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Diagnostic> {
     };
     backup.is_running().then(|| {
         let problem = format!("{state}, although the {} is", subject(encrypted));
-        let fix = Fix::citing(
-            "upgrade that host if necessary, and there run `{}` or set the keys in backup.conf",
-            &[&[
-                "etcd",
-                "cluster",
-                "init",
-                "--backup-to",
-                "ENCRYPTED-LOCATION",
-            ]],
-        )
-        .remarking(format!(
-            "members refuse unencrypted archivers while the role {ENCRYPTION_ROLE} exists"
-        ));
+        let fix = Fix::from("upgrade that host if necessary, and set the keys in its backup.conf")
+            .remarking(format!(
+                "members refuse unencrypted archivers while the role {ENCRYPTION_ROLE} exists"
+            ));
         Diagnostic::new(severity, Code::BackupUnencrypted, problem)
             .about(Subject::named(subject(backup)))
             .with_fix(fix)
@@ -229,7 +227,7 @@ fn span(milliseconds: u64) -> GoDuration {
 }
 
 /// Escapes what a terminal would interpret or hide.
-fn escaped(text: &str) -> String {
+pub(super) fn escaped(text: &str) -> String {
     let characters = text.chars().map(|c| match c {
         '"' | '\'' | '\\' => c.to_string(),
         _ => c.escape_debug().to_string(),

@@ -7,7 +7,7 @@ use super::certificate::Certificate;
 use super::prometheus::Metrics;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_base::pb::inspectpb::{Backup, UsageEntry};
+use etcd_base::pb::inspectpb::{Backup, SettingsResponse, UsageEntry};
 use etcd_client::{Error, Probe};
 use etcd_platform::net::ConnectError;
 
@@ -139,6 +139,8 @@ pub struct EndpointFacts {
     pub metrics: Option<Metrics>,
     /// What it knows about the cluster's backups.
     pub backups: Vec<Backup>,
+    /// `None`: it does not report them, or not to this user.
+    pub settings: Option<SettingsResponse>,
 }
 
 impl EndpointFacts {

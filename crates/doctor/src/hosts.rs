@@ -85,6 +85,25 @@ pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
                 ),
             );
         }
+        let agent = facts
+            .metrics_of(member.id)
+            .and_then(|it| it.value("etcd_tls_agent_running"));
+        // A drill stops it on purpose.
+        if agent == Some(0.0) && !facts.drills().contains(&member.id) {
+            warn(
+                Code::PkiServiceStopped,
+                "etcd-pki.service does not run on its host, which therefore renews no \
+                 certificates and misses revocations"
+                    .to_owned(),
+                Fix::citing(
+                    "run `{}` on that host; `{}` shows why it has stopped",
+                    &[
+                        &["etcd", "cluster", "repair"],
+                        &["journalctl", "-u", "etcd-pki"],
+                    ],
+                ),
+            );
+        }
         let [outbound, inbound] = facts.broken_links(member.id).unwrap_or_default();
         // The other end of a broken outbound link reports it, or is down.
         for other in inbound.iter().filter(|it| !outbound.contains(it)) {

@@ -77,6 +77,7 @@ pub fn endpoint_facts(
             facts.status.clone_from(&report.status);
             facts.metrics = Some(metrics);
             facts.backups.clone_from(&report.backups);
+            facts.settings.clone_from(&report.settings);
         }
         Err(reason) => facts.probe.unreachable = Some(reason.clone()),
     }

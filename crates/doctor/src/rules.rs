@@ -97,7 +97,9 @@ pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     collector.findings.extend(super::tenants::diagnose(facts));
     collector.findings.extend(super::witness::diagnose(facts));
     collector.findings.extend(super::upkeep::diagnose(facts));
+    collector.findings.extend(super::settings::diagnose(facts));
     let mut findings = collector.findings;
+    super::managed::advise(facts, &mut findings);
     let has_contradiction = findings
         .iter()
         .any(|it| it.code == Code::SettingsContradictData);
@@ -271,7 +273,17 @@ fn certificate(facts: &EndpointFacts, host: &str, collector: &mut FindingCollect
         collector.critical(
             Code::CertificateName,
             format!("the server's certificate is for {names}, not for {host}"),
-            format!("add {host} to its subject alternative names, or use one of those"),
+            // Without a trusted connection, it is unknown how the host was set up.
+            Fix::from(format!(
+                "add {host} to its subject alternative names, or use one of those"
+            ))
+            .remarking(
+                Fix::citing(
+                    "if the member's host was set up with etcd cluster, run `{}` there",
+                    &[&["etcd", "cluster", "init", "--san", host]],
+                )
+                .to_string(),
+            ),
         );
     } else {
         collector.critical(

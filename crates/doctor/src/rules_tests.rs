@@ -7,7 +7,7 @@ use super::*;
 use crate::facts::seconds_now;
 use crate::prometheus::Metrics;
 use etcd_base::pb::archivepb::BackupDetails;
-use etcd_base::pb::inspectpb::Backup;
+use etcd_base::pb::inspectpb::{Backup, Setting, SettingsResponse};
 use etcd_client::Probe;
 
 thread_local! {
@@ -686,6 +686,123 @@ fn faults_of_backups() {
     });
 }
 
+fn reporting(facts: &mut Facts, index: usize, settings: &[(&str, &str)]) {
+    let settings = settings.iter().map(|&(name, value)| Setting {
+        name: name.to_owned(),
+        value: value.to_owned(),
+    });
+    facts.endpoints[index].settings = Some(SettingsResponse {
+        settings: settings.collect(),
+        ..SettingsResponse::default()
+    });
+}
+
+fn enroll(facts: &mut Facts, metrics: &str) {
+    facts.endpoints[0].metrics = Some(Metrics::new(format!(
+        "etcd_tls_registry_version 1\n{metrics}"
+    )));
+}
+
+#[test]
+fn faults_of_settings() {
+    seeded(&[], |facts| {
+        reporting(facts, 0, &[("A", "1"), ("OF_A_LATER_RELEASE", "1")]);
+        reporting(facts, 1, &[("A", "1")]);
+    });
+    seeded(&["settings-differ"], |facts| {
+        for (index, value) in ["1", "2\x1b", "1"].into_iter().enumerate() {
+            reporting(facts, index, &[("A", value), ("B", "same")]);
+        }
+        assert_eq!(
+            diagnose(facts)[0].text,
+            r#"A differs: "1" on m1, m3; "2\u{1b}" on m2"#
+        );
+    });
+    let unenforced = |facts: &mut Facts| {
+        facts.endpoints[0]
+            .settings
+            .get_or_insert_default()
+            .has_unenforced_permissions = true;
+    };
+    seeded(&["authentication-disabled"], unenforced);
+    // The members still serve plaintext clients, so `etcd cluster secure` is unfinished.
+    seeded(&[], |facts| {
+        unenforced(facts);
+        enroll(facts, "etcd_tls_agent_running 1");
+    });
+    seeded(&["pki-service-stopped"], |facts| {
+        enroll(facts, "etcd_tls_agent_running 0")
+    });
+    seeded(&["drill"], |facts| {
+        enroll(
+            facts,
+            "etcd_tls_agent_running 0\netcd_server_drill{member=\"1\"} 1",
+        )
+    });
+}
+
+#[test]
+fn only_the_leaders_retention_compacts() {
+    for (compacting, is_found) in [(0, false), (1, true)] {
+        let mut facts = cluster_of_three();
+        for (index, endpoint) in facts.endpoints.iter_mut().enumerate() {
+            let mvcc = [
+                "compact_revision 0",
+                "db_compaction_last 0",
+                "current_revision 500",
+                "keys_total 1",
+            ];
+            let mvcc = mvcc
+                .map(|it| format!("etcd_debugging_mvcc_{it}\n"))
+                .concat();
+            let is_on = u8::from(index == compacting);
+            endpoint.metrics = Some(Metrics::new(format!(
+                "{mvcc}process_start_time_seconds 1\netcd_server_auto_compaction_enabled {is_on}"
+            )));
+        }
+        let mut findings = diagnose(&facts).into_iter();
+        assert_eq!(
+            findings.any(|it| it.code == Code::HistoryUncompacted),
+            is_found
+        );
+    }
+}
+
+#[test]
+fn the_loss_of_the_last_backup_is_urgent_and_only_managed_clusters_get_their_commands() {
+    let mut facts = cluster_of_three();
+    status(&mut facts, 0).db_size = 1_700_000_000;
+    status(&mut facts, 0).db_size_in_use = 1_700_000_000;
+    reporting(&mut facts, 0, &[("A", "1")]);
+    reporting(&mut facts, 1, &[("A", "2")]);
+    facts.endpoints[0].backups = vec![Backup {
+        archiver: "gone".to_owned(),
+        version: 1,
+        member_id: 9,
+        recovery_point_age_milliseconds: Some(0),
+        ..Backup::default()
+    }];
+    let commands = |facts: &Facts| {
+        let findings = diagnose(facts).into_iter();
+        Vec::from_iter(findings.map(|it| {
+            assert_eq!(it.severity, Severity::Warning);
+            let fix = it.fix.unwrap().to_string();
+            let assignment = fix.split_once("etcd cluster ").map_or("", |it| it.1);
+            assignment.split('=').next().unwrap().to_owned()
+        }))
+    };
+    assert_eq!(commands(&facts), [""; 3]);
+    enroll(&mut facts, "");
+    assert_eq!(
+        commands(&facts),
+        [
+            "set ETCD_QUOTA_BACKEND_BYTES",
+            "set ETCD_BACKUP_TO",
+            "set A"
+        ]
+    );
+}
+
 /// The compatibility gate takes the codes of this tree from that list.
 #[test]
 fn the_listed_codes_are_those_that_faults_cause() {
@@ -698,6 +815,7 @@ fn the_listed_codes_are_those_that_faults_cause() {
     faults_that_members_report();
     faults_of_urls_and_peers();
     faults_of_backups();
+    faults_of_settings();
     let lines = include_str!("../../../tests/compat/probes/doctor.txt").lines();
     let listed: BTreeSet<_> = lines
         .filter(|line| !line.starts_with('#'))

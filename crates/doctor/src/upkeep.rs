@@ -1,7 +1,7 @@
 //! The rules about maintenance that nobody has set up. They are notices, because other programs may
 //! do it unseen.
 
-use super::facts::{Facts, seconds_now};
+use super::facts::{EndpointFacts, Facts, seconds_now};
 use super::prometheus::Metrics;
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
@@ -39,9 +39,10 @@ pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
             ),
         );
     }
-    if members
-        .iter()
-        .all(|it| it.1.value(AUTO_COMPACTION) == Some(0.0))
+    // Only the leader's setting has an effect.
+    let leads = |it: &EndpointFacts| it.status.as_ref().map(|it| it.leader) == it.member_id();
+    let is_off = |it: &(&EndpointFacts, &Metrics)| it.1.value(AUTO_COMPACTION) == Some(0.0);
+    if (members.iter().all(is_off) || members.iter().any(|it| leads(it.0) && is_off(it)))
         && members.iter().any(|it| is_uncompacted(it.1) == Some(true))
     {
         notice(

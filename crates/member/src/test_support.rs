@@ -62,6 +62,7 @@ pub fn settings(directory: &std::path::Path) -> Settings {
         page_cache_bytes_max: 8 << 20,
         bootstrap_defrag_threshold_bytes: 0,
         compacts_early: true,
+        compared: Vec::new(),
         is_read_replica: false,
         drops_v2_keys: false,
         unsafe_no_fsync: false,

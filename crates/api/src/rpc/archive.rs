@@ -238,7 +238,7 @@ fn check_encryption(is_encrypted: bool, auth: &Auth) -> Result<(), Status> {
     }
     Err(Status::failed_precondition(format!(
         "etcdserver: this cluster requires encrypted backups, and the archiver does not encrypt or is too old to say so: \
-         upgrade it, and on its host run `etcd cluster init --backup-to ENCRYPTED-LOCATION` or set the keys in backup.conf. \
+         upgrade it, and run `etcd cluster set ETCD_BACKUP_TO=ENCRYPTED-LOCATION` or set the keys in its backup.conf. \
          To allow unencrypted archives, run `etcdctl role delete {ENCRYPTION_ROLE}`"
     )))
 }

@@ -239,6 +239,7 @@ rpcs! {
         Quotas Named admitting(quotas, slow::other);
         Scrub Root admitting(scrub, slow::other);
         Hosts User admitting(hosts, slow::other);
+        Settings Named admitting(settings, slow::other);
     }
     "archivepb.Archive" {
         Follow Root server_stream(follow, endless_guard);

@@ -172,6 +172,13 @@ impl Auth {
         self.revision
     }
 
+    /// Whether users or roles exist while authentication is disabled. Roles named `etcd-…:…` only
+    /// store something, such as a quota or [`ENCRYPTION_ROLE`].
+    pub fn is_unenforced(&self) -> bool {
+        let is_storage = |role: &str| role.starts_with("etcd-") && role.contains(':');
+        !self.is_enabled && (!self.users.is_empty() || !self.roles().all(is_storage))
+    }
+
     /// The names of all users, in order.
     pub fn users(&self) -> impl Iterator<Item = &str> {
         in_byte_order(&self.users)

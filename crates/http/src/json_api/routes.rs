@@ -71,6 +71,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/samples", "Inspection/Samples"),
     ("inspection/backups", "Inspection/Backups"),
     ("inspection/hosts", "Inspection/Hosts"),
+    ("inspection/settings", "Inspection/Settings"),
     ("inspection/clients", "Inspection/Clients"),
     ("inspection/quotas", "Inspection/Quotas"),
     ("inspection/scrub", "Inspection/Scrub"),

@@ -13,7 +13,7 @@ use crate::node::tasks::backup_reports;
 use crate::node::threads::raft::status::Role;
 use etcd_base::pb::archivepb::ReportRequest;
 use etcd_base::pb::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse};
-use etcd_base::pb::inspectpb::MemberReport;
+use etcd_base::pb::inspectpb::{MemberReport, SettingsResponse};
 use etcd_core::membership::Member;
 use etcd_platform::metrics;
 use etcd_platform::net::ConnectError;
@@ -52,6 +52,7 @@ const METRICS: &[&str] = &[
     "etcd_server_learner_lag_revisions",
     "etcd_server_learner_lag_seconds",
     "etcd_server_second_data_directory",
+    "etcd_tls_agent_running",
     "etcd_tls_application_certificate_expiry_timestamp_seconds",
     "etcd_tls_certificate_expiry_timestamp_seconds",
     "etcd_tls_files_rejected",
@@ -98,6 +99,13 @@ impl Node {
         }
     }
 
+    pub fn settings_response(&self) -> SettingsResponse {
+        SettingsResponse {
+            settings: self.settings.compared.clone(),
+            has_unenforced_permissions: self.view().auth.is_unenforced(),
+        }
+    }
+
     /// What this member knows about the cluster's backups.
     pub fn backups(&self) -> BackupTable {
         self.backups.table()
@@ -124,6 +132,7 @@ impl Node {
             status: Some(self.status_response()),
             metrics: text,
             backups: self.backups.table().all().to_vec(),
+            settings: Some(self.settings_response()),
         }
     }
 

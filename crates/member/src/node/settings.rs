@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::witness::store::WitnessSettings;
 use crate::node::startup::bootstrap::Bootstrap;
+use etcd_base::pb::inspectpb::Setting;
 pub use etcd_base::settings::{AutoCompaction, AutoRepair, Identity, MEMORY_BUDGET_BYTES_MIN};
 use etcd_platform::net::HttpOptions;
 use etcd_storage::wal;
@@ -69,6 +70,8 @@ pub struct Settings {
     pub auto_compaction: Option<AutoCompaction>,
     /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
     pub compacts_early: bool,
+    /// What `doctor` compares with the other members.
+    pub compared: Vec<Setting>,
     /// Whether this member serves reads and watches while it is a learner.
     pub is_read_replica: bool,
     /// Pause between the batches of a compaction.

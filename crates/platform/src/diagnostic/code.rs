@@ -65,6 +65,7 @@ codes! {
     PeerCertificate = "peer-certificate",
     PeerRejected = "peer-rejected",
     PeersUnverified = "peers-unverified",
+    PkiServiceStopped = "pki-service-stopped",
     RegistryStale = "registry-stale",
 
     // Members and quorum.
@@ -90,6 +91,7 @@ codes! {
     AdvertisedElsewhere = "advertised-elsewhere",
     AdvertisedLoopback = "advertised-loopback",
     AdvertisedUnreachable = "advertised-unreachable",
+    AuthenticationDisabled = "authentication-disabled",
     ClientUrlOnPeerPort = "client-url-on-peer-port",
     DowngradeActive = "downgrade-active",
     PeerPortOpen = "peer-port-open",
@@ -97,6 +99,7 @@ codes! {
     PeerScheme = "peer-scheme",
     SecondDataDirectory = "second-data-directory",
     SettingsContradictData = "settings-contradict-data",
+    SettingsDiffer = "settings-differ",
     SettingsNotRead = "settings-not-read",
     SharedClientUrl = "shared-client-url",
     VersionSkew = "version-skew",

@@ -211,6 +211,7 @@ families! {
     tls_reloads: Labelled<Counter> = Labelled::new(&["result", "usage"], Counter::new), "etcd_tls_reloads_total", "Number of TLS file reloads by result; after a failure the previous files remain in use.";
     tls_files_rejected: Labelled<Gauge> = Labelled::new(&["usage"], Gauge::new), "etcd_tls_files_rejected", "1 while the TLS files on disk cannot be loaded and the previous ones remain in use.";
     registry_version: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_registry_version", "Number of changes in this host's PKI registry; equal on hosts that are in sync.";
+    agent_running: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_agent_running", "1 if etcd-pki.service runs on this host, and 0 if it does not. Only on a host that etcd cluster has set up.";
     client_authorities: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_client_cas", "Number of client CAs that this host's PKI registry trusts; more than 1 until a rotation is finished.";
     cluster_crl_ignored: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_cluster_crl_ignored", "1 if the member trusts the cluster's client CA, but does not read its CRL.";
     replaced_archive_keys: Labelled<Gauge> = Labelled::new(&["key"], Gauge::new), "etcd_backup_key_replaced", "1 for each archive key of the PKI registry that a rotation has replaced.";

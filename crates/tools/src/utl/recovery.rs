@@ -12,8 +12,9 @@ use super::bootstrap::NewCluster;
 use super::bump::{Bump, KnownRevisions};
 use super::restore::{NewMember, as_snapshot};
 use super::stopped_member::Files;
-use etcd_base::disk::{Disk, RealDisk, create_dir_all};
+use etcd_base::disk::{Disk, RealDisk, create_dir_all, read_file, replace_file};
 use etcd_base::types::{BoxError, ClusterId, MemberId};
+use etcd_core::backups;
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_storage::store::{self, Unfinished};
@@ -79,6 +80,12 @@ impl Recovery<'_> {
             disable_auth: false,
         };
         member.write(&snapshot, || Ok(()), &disk)?;
+        // Otherwise nothing would show that the backups have ended with the lost hosts.
+        if !new_cluster.cluster_id.is_drill()
+            && let Ok(Some(reports)) = read_file(&*disk, &old_dir.join(backups::FILE_NAME))
+        {
+            replace_file(&*disk, &member_dir.join(backups::FILE_NAME), &reports)?;
+        }
         // Unlike that of a restore, the log's term does not show that it is new.
         wal::require_restore_id(&*disk, wal_dir, true)?;
         store::move_into_place(&*disk, member_dir)?;

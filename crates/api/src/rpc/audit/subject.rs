@@ -327,7 +327,7 @@ subject.with("action", it.action().as_str_name()).with("alarm", it.alarm().as_st
     Routine {
         LeaseKeepAliveRequest => |subject, it| subject.lease(it.id);
         StatusRequest | SessionRequest | OverviewRequest | SamplesRequest | BackupsRequest | BarrierRequest | ReportRequest
-        | HostsRequest
+        | HostsRequest | SettingsRequest
             | HealthCheckRequest | HealthListRequest;
     }
 }
@@ -379,7 +379,7 @@ outcomes! {
     without (), MemberListResponse, StatusResponse, DefragmentResponse, HashResponse, HashKvResponse, MoveLeaderResponse, DowngradeResponse,
         AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse, AuthRoleGetResponse, AuthRoleListResponse, RevisionAtResponse,
         SpaceResponse, SessionResponse, ExplainResponse, LeasesResponse, OverviewResponse, SamplesResponse, BackupsResponse, ClientsResponse,
-        HostsResponse, ChangeTimesResponse,
+        HostsResponse, ChangeTimesResponse, SettingsResponse,
         QuotasResponse, ScrubResponse, BarrierResponse, ReportResponse, HealthCheckResponse, HealthListResponse
 }
 

@@ -20,7 +20,8 @@ use etcd_base::pb::inspectpb::{
     Backup, BackupsRequest, BackupsResponse, ExplainRequest, ExplainResponse, HistoryRequest,
     HistoryResponse, LevelRequest, LevelResponse, OverviewRequest, OverviewResponse,
     SamplesRequest, SamplesResponse, SearchRequest, SearchResponse, SessionRequest,
-    SessionResponse, SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
+    SessionResponse, SettingsRequest, SettingsResponse, SpaceRequest, SpaceResponse, UsageRequest,
+    UsageResponse,
 };
 use etcd_core::auth::{Access, Caller, Right};
 use etcd_core::mvcc::{KeyRange, Visible};
@@ -212,6 +213,19 @@ impl Services {
         self.inspection_caller(context).await?;
         let samples = self.sampler.samples(request.after);
         Ok(SamplesResponse { samples })
+    }
+
+    /// The settings name users and prefixes, and show what is not audited.
+    pub(super) async fn settings(
+        &self,
+        context: &Context,
+        _: SettingsRequest,
+    ) -> Result<SettingsResponse, Status> {
+        let caller = self.inspection_caller(context).await?;
+        let auth = self.node.view().auth.clone();
+        auth.check(&caller, Access::Read, ALL_KEYS, ALL_KEYS)
+            .map_err(status::of)?;
+        Ok(self.node.settings_response())
     }
 
     pub(super) async fn backups(

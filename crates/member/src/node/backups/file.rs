@@ -10,9 +10,8 @@ use prost::Message;
 use etcd_base::disk::{Access, Disk, replace_file};
 use etcd_base::pb::inspectpb::BackupsResponse;
 use etcd_core::backups::BackupTable;
+pub(super) use etcd_core::backups::FILE_NAME as NAME;
 
-/// The file's name in the member's directory.
-pub(super) const NAME: &str = "backup-reports";
 /// More than the size of a full table.
 const BYTES_MAX: usize = 128 << 10;
 

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use crate::global::Spec;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_base::pb::inspectpb::{BackupsRequest, SpaceRequest};
+use etcd_base::pb::inspectpb::{BackupsRequest, SettingsRequest, SpaceRequest};
 use etcd_cli::exit::Failure;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Endpoint, Error, probe};
 use etcd_doctor::prometheus::{Metrics, page};
@@ -204,10 +204,11 @@ async fn ask_client(client: &Client, facts: &mut EndpointFacts, deadline: Deadli
         }
     }
     // Before the read, which uses up the deadline if there is no leader. Upstream etcd lacks the
-    // call.
+    // calls.
     if let Ok(response) = client.backups(BackupsRequest {}, deadline).await {
         facts.backups = response.backups;
     }
+    facts.settings = client.settings(SettingsRequest {}, deadline).await.ok();
     let start = Instant::now();
     match client.get("health", deadline).await {
         Ok(_) => facts.read_seconds = Some(start.elapsed().as_secs_f64()),
