@@ -51,7 +51,7 @@ fn a_missing_name_is_added_as_advised() {
     host.assign("ETCD_ADVERTISE_CLIENT_URLS", Some(&urls));
     let found = check(&host);
     assert!(
-        found.contains("fix: run `etcd cluster init --san 127.0.0.99`"),
+        found.contains("URLs are right, run `etcd cluster init --san 127.0.0.99`"),
         "{found}"
     );
     host.etcd("cluster init --san 127.0.0.99");

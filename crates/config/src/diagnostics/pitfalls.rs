@@ -178,7 +178,8 @@ fn reissue(
     problem.with_fix(match names[..] {
         [] => repair(),
         _ => Fix::run(&[&["etcd", "cluster", "init"], &names[..]].concat())
-            .remarking("or correct the advertised URLs"),
+            .only("if the advertised URLs are right")
+            .remarking("otherwise correct them"),
     })
 }
 
