@@ -201,6 +201,35 @@ impl BackupTable {
         Ok(())
     }
 
+    /// Forgets the archivers that have gone with their members, if the one that sends `report`
+    /// continues their archive.
+    pub fn forget_succeeded(
+        &mut self,
+        report: &ReportRequest,
+        is_member: impl Fn(MemberId) -> bool,
+        (member, unix_milliseconds): (MemberId, u64),
+    ) -> Result<(), RejectedReport> {
+        let is_working =
+            report.error.is_empty() && report.recovery_point_age_milliseconds.is_some();
+        let Some(details) = report
+            .details
+            .as_ref()
+            .filter(|_| is_working && !report.is_snapshot_only)
+        else {
+            return Ok(());
+        };
+        let gone = self.active().filter(|it| {
+            it.details.is_some()
+                && it.may_be_at(&details.location)
+                && !it.is_running()
+                && !is_member(MemberId(it.member_id))
+        });
+        for archiver in Vec::from_iter(gone.map(|it| it.archiver.clone())) {
+            self.forget(&archiver, member, unix_milliseconds)?;
+        }
+        Ok(())
+    }
+
     /// Forgets the backups of an archiver; all if its name is empty.
     fn forget(
         &mut self,

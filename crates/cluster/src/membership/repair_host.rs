@@ -17,6 +17,7 @@ use crate::host::service::{self, AGENT, MEMBER};
 use crate::host::settings::{Changes, peer_url, url_list};
 use crate::host::{Host, Outcome};
 use crate::plan::Steps;
+use crate::settings::apply::server_changes;
 use crate::settings::variables::METRICS;
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
@@ -100,13 +101,21 @@ pub(crate) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
     let mut settings = None;
     if is_misconfigured {
         reject_yaml(&config)?;
+        let mut lost = Vec::new();
         if !host.is_configured(&config) {
-            require_room(&config, own.is_learner)?;
-            host.report.note("other settings that were overwritten, such as compaction, quota and metrics, are not restored: compare with another host");
+            lost = host.lost_settings()?;
+            let planned = host.edit_settings(&server_changes(&lost.iter().cloned().collect()))?;
+            require_room(&planned.config, own.is_learner)?;
+            host.report.note("only the variables that were set for the cluster are restored: etcd cluster set shows how this host differs");
         }
         let moved = moved(&config, &details)?;
-        let mut changes =
-            join::settings(host, &moved, &details, &members_without(&members, own), &[])?;
+        let mut changes = join::settings(
+            host,
+            &moved,
+            &details,
+            &members_without(&members, own),
+            &lost,
+        )?;
         if host.is_configured(&config) {
             // The first advertised URL has the old address, so only the others are kept.
             let others = config

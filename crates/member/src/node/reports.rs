@@ -119,7 +119,15 @@ impl Node {
         }
         let now = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
         let own = self.identity().member_id;
-        self.backups.change(|table| table.accept(report, own, now))
+        let view = self.view();
+        self.backups.change(|table| {
+            table.accept(report, own, now)?;
+            table.forget_succeeded(
+                report,
+                |id| view.membership.member(id).is_some(),
+                (own, now),
+            )
+        })
     }
 
     /// The status report for other members.

@@ -174,6 +174,38 @@ fn a_restored_member_expects_an_archiver_until_one_reports_or_it_is_forgotten() 
 }
 
 #[test]
+fn an_archiver_is_forgotten_once_its_member_is_gone_and_another_continues_its_archive() {
+    let at = |archiver: &str, location: &str| {
+        let mut request = report(archiver, Some(1));
+        request.details.as_mut().unwrap().location = location.to_owned();
+        request
+    };
+    let mut table = BackupTable::default();
+    for (archiver, location, member) in [("left", "a", 2), ("down", "a", 1), ("other-site", "b", 2)]
+    {
+        table
+            .accept(&at(archiver, location), MemberId(member), 0)
+            .unwrap();
+    }
+    let failing = ReportRequest {
+        error: "denied".to_owned(),
+        ..at("successor", "a")
+    };
+    for (age, request, count) in [
+        (0, at("successor", "a"), 3),
+        (HOUR, failing, 3),
+        (0, at("successor", "a"), 2),
+    ] {
+        table.age(age);
+        table
+            .forget_succeeded(&request, |id| id == MemberId(1), (MemberId(1), 0))
+            .unwrap();
+        assert_eq!(table.active().count(), count);
+    }
+    assert!(table.active().all(|it| it.archiver != "left"));
+}
+
+#[test]
 fn reports_are_limited_and_a_full_table_fits_into_the_file() {
     let mut table = BackupTable::default();
     for name in ["", "a\nb", &"n".repeat(256)] {
