@@ -358,7 +358,7 @@ pub(super) struct Init {
     pub(super) identity: Identity,
     /// Archive continuously to a directory or an s3://, gs:// or az:// URL; credentials are taken
     /// from the environment
-    #[arg(long, value_name = "LOCATION")]
+    #[arg(long, value_name = "LOCATION", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(super) backup_to: Option<String>,
     /// Encrypt the archive, with this public age key as a recovery key; can be repeated
     #[arg(long, value_name = "KEY", requires = "backup_to")]

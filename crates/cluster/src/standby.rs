@@ -101,7 +101,7 @@ pub(super) fn require_place<'a>(
     if limit >= needed {
         return Ok(());
     }
-    Err(format!("a standby must leave a learner's place for replacements: set ETCD_MAX_LEARNERS={needed} or more on all members, and restart them one at a time").into())
+    Err(format!("a standby must leave a learner's place for replacements: run etcd cluster set ETCD_MAX_LEARNERS={needed} on a member, and remove a lower value from this host's settings").into())
 }
 
 /// Reads the member's revision from its data, or else asks the member, which locks its database

@@ -65,6 +65,14 @@ fn a_setting_reaches_all_hosts_or_none() {
         ),
         ("ETCD_AUDIT_LOG=/etc/passwd", "/var/log/etcd"),
         ("ETCD_BACKUP_WINDOW=long", "a duration"),
+        (
+            "ETCD_AUTO_COMPACTION_MODE=revision",
+            "nothing would ever be compacted",
+        ),
+        (
+            "ETCD_CIPHER_SUITES=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+            "ECDSA",
+        ),
         ("AWS_SECRET_ACCESS_KEY=secret", "into the environment"),
         ("max-txn-ops=200 ETCD_MAX_TXN_OPS=300", "given twice"),
     ] {
@@ -191,10 +199,123 @@ fn backups_follow_the_cluster() {
     assert_eq!(variable(c, BACKUP_SETTINGS, "ETCD_BACKUP_TO"), "");
     assert!(is_archiving(a) && is_archiving(b));
 
-    a.etcd("cluster set ETCD_BACKUP_TO=");
+    a.rejects("cluster set ETCD_BACKUP_TO=", "is empty");
+    a.etcd("cluster set ETCD_BACKUP_TO=off");
     assert!(!is_archiving(a) && !is_archiving(b));
     let timer = b.systemctl("show --value --property UnitFileState etcd-backup.timer");
     assert_eq!(timer, "disabled\n");
+}
+
+#[test]
+fn only_a_named_location_takes_the_shells_credentials_and_none_drops_a_key() {
+    let share = tempfile::tempdir().unwrap();
+    let [a, b] = &cluster(["a", "b"].map(|name| sharing(&share, name)));
+    a.rejects(
+        "cluster set ETCD_BACKUP_KEEP_HOURLY=0 ETCD_BACKUP_KEEP_DAILY=0 ETCD_BACKUP_KEEP_WEEKLY=0",
+        "nothing would be kept",
+    );
+    assert_eq!(a.run("cluster init --backup-to ''").status.code(), Some(2));
+
+    fs::write(
+        b.path(BACKUP_SETTINGS),
+        "ETCD_BACKUP_IDENTITY_FILE=/etc/etcd/own.key\n",
+    )
+    .unwrap();
+    let set = format!(
+        "cluster set ETCD_BACKUP_TO={}/archive",
+        share.path().display()
+    );
+    a.rejects(&set, "b encrypts its backups");
+
+    // The check fails at the address in the file, where nothing listens.
+    let endpoint = format!("127.0.0.1:{}", free_port());
+    let file = format!(
+        "ETCD_BACKUP_TO=s3://bucket/etcd\nAWS_ENDPOINT_URL=http://{endpoint}\nAWS_ALLOW_HTTP=true\nAWS_REGION=r\nAWS_ACCESS_KEY_ID=i\nAWS_SECRET_ACCESS_KEY=s\n"
+    );
+    fs::write(a.path(BACKUP_SETTINGS), file).unwrap();
+    let mut command = a.command(
+        env!("CARGO_BIN_EXE_etcd"),
+        "cluster set ETCD_BACKUP_KEEP_DAILY=9 --timeout 2s",
+    );
+    let output = command
+        .env("AWS_ENDPOINT_URL", "not a URL")
+        .output()
+        .unwrap();
+    assert!(
+        text(&output).contains("cannot archive") && !text(&output).contains("AWS_ENDPOINT_URL"),
+        "{}",
+        text(&output)
+    );
+
+    let mut command = a.command(
+        env!("CARGO_BIN_EXE_etcd"),
+        "cluster set ETCD_BACKUP_TO=s3://bucket/etcd",
+    );
+    let output = command
+        .env("AWS_METADATA_ENDPOINT", format!("http://{endpoint}"))
+        .output()
+        .unwrap();
+    assert!(
+        text(&output).contains("the provider's address"),
+        "{}",
+        text(&output)
+    );
+}
+
+#[test]
+fn a_host_that_cannot_take_a_value_keeps_running_and_blocks_no_other() {
+    let share = tempfile::tempdir().unwrap();
+    let (a, b) = (sharing(&share, "a"), Host::new("b"));
+    let first = a.etcd(&format!(
+        "{INIT} --backup-to {}/archive",
+        share.path().display()
+    ));
+    let joined = b.run(&format!("cluster join {}", token(&first)));
+    assert!(
+        !joined.status.success() && text(&joined).contains("ETCD_BACKUP_TO"),
+        "{}",
+        text(&joined)
+    );
+    a.etcd("cluster set ETCD_TLS_MIN_VERSION=TLS1.3");
+    assert_eq!(setting(&b, "ETCD_TLS_MIN_VERSION"), "TLS1.3");
+
+    // A change that the host has not checked, because it was down.
+    b.systemctl("stop etcd.service");
+    let values = Variables::from([(
+        "ETCD_LISTEN_METRICS_URLS".into(),
+        format!("http://127.0.0.1:{}", a.client_port),
+    )]);
+    let commit =
+        |state: &mut etcd_pki::PkiState| Ok(state.settings.add(values, ChangeStage::Committed));
+    a.systemctl("stop etcd-pki.service");
+    PkiStore::below(&b.path("")).update(now(), commit).unwrap();
+    wait_for("the host's lock", || {
+        let output = b
+            .command(
+                "sh",
+                &format!(
+                    "-c 'echo {{\\\"restarts_now\\\":false}} | \"$0\" cluster apply' {}",
+                    env!("CARGO_BIN_EXE_etcd")
+                ),
+            )
+            .output();
+        text(&output.unwrap())
+            .contains("cannot listen")
+            .then_some(())
+    });
+    assert_eq!(setting(&b, "ETCD_LISTEN_METRICS_URLS"), "");
+}
+
+#[test]
+fn a_repair_of_an_overwritten_file_restores_the_clusters_settings() {
+    let host = Host::new("a");
+    let fresh = host.settings();
+    host.etcd(INIT);
+    host.etcd("cluster set ETCD_TLS_MIN_VERSION=TLS1.3");
+    host.systemctl("stop etcd.service");
+    fs::write(host.path(super::host::SETTINGS), fresh).unwrap();
+    host.etcd("cluster repair");
+    assert_eq!(setting(&host, "ETCD_TLS_MIN_VERSION"), "TLS1.3");
 }
 
 #[test]
@@ -302,7 +423,7 @@ fn a_member_cannot_make_another_host_run_a_command_or_write_elsewhere() {
         let task = json!({"trial": id, "timeout": {"secs": 1, "nanos": 0}, "restarts_now": true});
         wait_for("the host's lock", || {
             let result = ask(task.clone());
-            result.map_or(Some(()), |it| (it == "Done").then_some(()))
+            result.map_or(Some(()), |it| it.get("Deferred").is_none().then_some(()))
         });
         assert_eq!(files(), before, "{name}");
         assert!(

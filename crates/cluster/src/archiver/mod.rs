@@ -63,6 +63,7 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let request = ArchiveRequest {
         location: location.clone(),
         lines: Vec::new(),
+        is_named_here: true,
         allows_unencrypted: options.allow_unencrypted,
     };
     let login = layout::login(&host.backup_variables()?);
@@ -126,7 +127,7 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     if let Some(newest) = catalog.timelines.last()
         && (member.is_alone || other.is_some())
         && !is_known
-        && is_growing(host, &location, newest).await?
+        && is_growing(host, &request, newest).await?
     {
         let location = without_secrets(&location);
         return Err(format!("another cluster archives to {location}: use another location").into());

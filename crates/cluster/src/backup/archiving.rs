@@ -48,7 +48,7 @@ pub(crate) struct Archiving {
     request: ArchiveRequest,
     catalog: Catalog,
     /// Whether the settings change.
-    differs: bool,
+    pub(crate) differs: bool,
     /// The state to roll back to. It is `None` if the settings stay the same or no backups were
     /// running; a slow archiver is then left running.
     earlier: Option<EarlierBackups>,
@@ -100,7 +100,7 @@ impl Archiving {
         } = writer
         {
             host.check_encryption(&request, &catalog).await?;
-            check_owner(host, (config, is_replaced), &location, &catalog).await?;
+            check_owner(host, (config, is_replaced), &request, &catalog).await?;
         }
         let differs = current != contents || matches!(writer, ArchivingHost::Joining);
         if differs {
@@ -143,7 +143,7 @@ impl Archiving {
             .unwrap_or_default();
         if let Some(other) = foreign(catalog, Some(ClusterId(own.cluster_id)))
             && (own.revision < BUMP_MARGIN.max(other.highest_revision().saturating_add(1))
-                || is_growing(host, location, other).await?)
+                || is_growing(host, request, other).await?)
         {
             return Err(format!(
                 "{} holds the archive of another cluster, {}: repeat this command with another location",
@@ -157,7 +157,7 @@ impl Archiving {
 
     /// Fails unless a new directory shows the archive that another host writes. It could otherwise be
     /// the mount point of a share, or any path that the other host has made up.
-    pub(crate) async fn require_shared(&self, host: &Host) -> Outcome {
+    pub(crate) async fn require_shared(&self, host: &Host, patience: Duration) -> Outcome {
         let (location, began) = (&self.request.location, Instant::now());
         if backup::store_prefix(location).is_some() || host.archives_to(location)? {
             return Ok(());
@@ -167,7 +167,7 @@ impl Archiving {
             .await
             .is_none_or(|it| it.timelines.is_empty())
         {
-            if began.elapsed() >= host.timeout() {
+            if began.elapsed() >= patience {
                 return Err(format!(
                     "{location} does not have the cluster's archive on this host: mount the same share on all hosts. To archive to this \
                      host's own disk instead, set {LOCATION_VARIABLE} in its {SETTINGS}, and repeat the command"
@@ -263,7 +263,7 @@ pub(crate) fn note_temporary_credentials(host: &Host, variables: &[(String, Stri
         |(name, value): &&(String, String)| TEMPORARY.contains(&&**name) && !value.is_empty();
     if let Some((name, _)) = variables.iter().find(is_temporary) {
         host.report.note(format!(
-                "{name} is a temporary credential, and archiving stops when it expires: put permanent credentials into {SETTINGS}"
+                "{name} is a temporary credential, and archiving stops when it expires: repeat this command with permanent credentials"
             ));
     }
 }
@@ -279,8 +279,15 @@ pub(crate) fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Time
 
 /// Whether a cluster still writes to `timeline`, as even an idle one does. A restored copy must not
 /// take over the archive of the running original.
-pub(crate) async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome<bool> {
-    let variables = config::variables(&host.backup_settings(location, &[])?)?;
+pub(crate) async fn is_growing(
+    host: &Host,
+    request: &ArchiveRequest,
+    timeline: &Timeline,
+) -> Outcome<bool> {
+    let (location, variables) = (
+        &request.location,
+        config::variables(&host.requested_settings(request)?)?,
+    );
     let now = Timestamp::now();
     let age = now.duration_since(timeline.ends().unwrap_or_default().min(now));
     let deadline = Instant::now() + ARCHIVER_LAG_MAX.saturating_sub(age.unsigned_abs());
@@ -307,9 +314,10 @@ fn may_archive_to(host: &Host, location: &str) -> Outcome<bool> {
 async fn check_owner(
     host: &Host,
     (config, is_replaced): (&Config, bool),
-    location: &str,
+    request: &ArchiveRequest,
     catalog: &Catalog,
 ) -> Outcome {
+    let location = &*request.location;
     // The member that the package starts has the same ID on every host. If that member is unused,
     // an archive with keys must belong to another cluster.
     let has_keys = catalog
@@ -323,7 +331,7 @@ async fn check_owner(
         if let Some(newest) = catalog.timelines.last()
             && has_keys
             && !may_archive_to(host, location)?
-            && (!host.is_configured(config) || is_growing(host, location, newest).await?)
+            && (!host.is_configured(config) || is_growing(host, request, newest).await?)
         {
             return Err(format!(
                 "{} may hold the archive of another cluster with the same ID: use another location. If this member still has the \
@@ -348,7 +356,7 @@ async fn check_owner(
                 .map(|member| member.revision)
                 > highest
         {
-            if !is_growing(host, location, newest).await? {
+            if !is_growing(host, request, newest).await? {
                 return Ok(());
             }
             return Err(format!(

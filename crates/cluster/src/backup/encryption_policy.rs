@@ -39,7 +39,7 @@ impl Host {
         }
         match (self.is_encryption_required().await?, self.backup_setting(IDENTITY_VARIABLE)?) {
             (true, None) => self.report.note(format!(
-                "THIS HOST'S BACKUPS HAVE STOPPED, because the restored data requires encryption: run etcd cluster set with a new \
+                "THIS HOST'S BACKUPS HAVE STOPPED, because the data requires encryption: run etcd cluster set with a new \
                  ETCD_BACKUP_TO and ETCD_BACKUP_RECIPIENTS, or etcdctl role delete {ENCRYPTION_ROLE}"
             )),
             (false, Some(_)) => self.report.note(format!("the restored data does not require encrypted backups: run etcdctl role add {ENCRYPTION_ROLE}")),

@@ -66,6 +66,9 @@ pub(crate) struct ArchiveRequest {
     pub(crate) location: String,
     /// Further variables, which override those of the environment.
     pub(crate) lines: Changes,
+    /// Whether the operator has named the location to this process, whose environment then has the
+    /// store's variables.
+    pub(crate) is_named_here: bool,
     pub(crate) allows_unencrypted: bool,
 }
 
@@ -150,7 +153,7 @@ pub(super) async fn test_write(
 pub(super) fn unusable(location: &str, error: ArchiveAccessError) -> String {
     let location = without_secrets(location);
     format!(
-        "cannot archive to {location}: {error}. Check the location, and the credentials in the environment"
+        "cannot archive to {location}: {error}. Check the location, and the credentials in the environment or in {SETTINGS}"
     )
 }
 
@@ -278,7 +281,7 @@ impl Host {
         } else if !self.archives_to(&request.location)? {
             changes.push((UNENCRYPTED_VARIABLE, None));
         }
-        self.backup_settings(&request.location, &changes)
+        self.backup_settings(request, &changes)
     }
 
     /// Whether the archiver's unit may write to a directory.
@@ -291,11 +294,15 @@ impl Host {
         WRITABLE.iter().any(is_below) && !path.components().any(|it| it == Component::ParentDir)
     }
 
-    /// The settings file for archiving to a location, with the store's credentials from this
-    /// process's environment. `lines` take precedence.
-    fn backup_settings(&self, location: &str, lines: &[(&str, Option<&str>)]) -> Outcome<Vec<u8>> {
-        let credentials = store_variables(location);
-        if credentials.is_none()
+    /// `lines` take precedence over the environment.
+    fn backup_settings(
+        &self,
+        request: &ArchiveRequest,
+        lines: &[(&str, Option<&str>)],
+    ) -> Outcome<Vec<u8>> {
+        let location = &*request.location;
+        let credentials = store_variables(location).filter(|_| request.is_named_here);
+        if store_prefix(location).is_none()
             && !self.is_archive_directory(Path::new(location))
             && self.backup_location()?.as_deref() != Some(location)
         {

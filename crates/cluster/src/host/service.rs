@@ -137,7 +137,7 @@ pub(crate) async fn journal(unit: &str) -> String {
 }
 
 /// Whether a unit waits for its restart after a failure, which systemd reports as activating.
-async fn is_failing(unit: &str) -> Outcome<bool> {
+pub(crate) async fn is_failing(unit: &str) -> Outcome<bool> {
     Ok(property(unit, "SubState")
         .await?
         .starts_with("auto-restart")

@@ -122,7 +122,7 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
         if is_local {
             host.report.note("the options change only this host, because it is a standby or other hosts run an earlier release: see etcd cluster set");
         }
-        let request = archive_request(&values, &host.own_variables()?);
+        let request = archive_request(&values, &host.own_variables()?, true);
         if let Some(request) = request.filter(|_| is_local && options.backup_to.is_some()) {
             let (config, is_replaced) = (&config, false);
             let writer = ArchivingHost::Member {

@@ -189,6 +189,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
         let request = ArchiveRequest {
             location,
             lines: Vec::new(),
+            is_named_here: true,
             allows_unencrypted: options.allow_unencrypted,
         };
         archiving = Some(Archiving::plan(host, request, writer).await?);

@@ -1,7 +1,10 @@
 //! Writes the cluster's settings to this host's files, and restarts the services that need them.
 //! The caller holds the host's lock.
 
-use super::journal::{JOURNAL, Lines, Written};
+use std::time::Duration;
+
+use super::inspect::check_member;
+use super::journal::{JOURNAL, Line, Lines, Written, trials};
 use super::task::Progress;
 use super::variables::{self, is_of_archive};
 use crate::backup::archiving::{Archiving, ArchivingHost};
@@ -17,47 +20,64 @@ use etcd_pki::{ChangeStage, Variables, files, now};
 use etcd_tools::backup::LOCATION_VARIABLE;
 
 /// Applies the committed changes and `trial`, and undoes those that were rolled back. A failure rolls
-/// back the trials that it concerns. `is_first` says that the operator has named the archive's location on this host.
+/// back the trials that it concerns. `is_first` says that the operator has run the command here.
 pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> Outcome<Progress> {
     if let Err(reason) = local_status::require_member(host) {
         return Ok(Progress::Deferred(reason.to_string()));
     }
-    let (state, own) = (host.enrolled()?, host.own_variables()?);
-    // The command repeats its request when a restart has cut the connection.
-    if let Some(reason) = trial.and_then(|id| state.settings.why_rolled_back(id)) {
-        return Err(reason.into());
-    }
+    let (changes, own) = (host.enrolled()?.settings, host.own_variables()?);
     let mut written: Written = host.read_journal(JOURNAL)?.unwrap_or_default();
-    let mut backups = written.lacks(&state.settings, trial, &own);
-    let trials = backups.values().filter_map(|line| line.change());
-    let trials = trials.filter(|id| {
-        state
-            .settings
-            .get(id)
-            .is_some_and(|it| it.stage == ChangeStage::Trial)
-    });
-    let trials = Vec::from_iter(trials.map(str::to_owned));
-    let applied = async {
-        for (name, line) in backups.iter_mut().filter(|(_, line)| !line.is_undo) {
-            line.value = host.localized(name, &line.value)?;
-        }
-        let is_of_server = |name: &str| variables::of_server().any(|it| it.0 == name);
-        let server = Lines::from_iter(backups.extract_if(.., |name, _| is_of_server(name)));
-        if !server.is_empty() && !configure_member(host, &mut written, &server, &own).await? {
-            return Ok(Progress::Deferred("the member is starting".to_owned()));
-        }
-        configure_backups(host, &mut written, backups, &own, is_first).await
-    };
-    let applied = Box::pin(applied).await;
-    if let Err(error) = &applied {
-        let stage = ChangeStage::RolledBack(error.to_string());
-        host.store.update(now(), |state| {
-            Ok(trials
-                .iter()
-                .for_each(|id| state.settings.advance(id, stage.clone())))
-        })?;
+    let mut backups = written.lacks(&changes, trial, &own);
+    for (name, line) in backups.iter_mut().filter(|(_, line)| !line.is_undo) {
+        line.value = host.localized(name, &line.value)?;
     }
-    applied
+    let is_of_server = |name: &str| variables::of_server().any(|it| it.0 == name);
+    let mut server = Lines::from_iter(backups.extract_if(.., |name, _| is_of_server(name)));
+    // A change of the member must not depend on the archive's store, or the reverse.
+    if let Some(trial) = trial.and_then(|id| changes.get(id)) {
+        for (lines, kind) in [(&mut server, true), (&mut backups, false)] {
+            lines.retain(|_, _| trial.values.keys().any(|name| is_of_server(name) == kind));
+        }
+    }
+    let conclude = |trials: Vec<String>, outcome: Outcome<Progress>| {
+        if let Err(error) = &outcome {
+            let stage = ChangeStage::RolledBack(error.to_string());
+            host.store.update(now(), |state| {
+                Ok(trials
+                    .iter()
+                    .for_each(|id| state.settings.advance(id, stage.clone())))
+            })?;
+        }
+        outcome
+    };
+    let (of_server, of_backups) = (trials(&changes, &server), trials(&changes, &backups));
+    let member = configure_member(host, &mut written, &server, &own, trial.is_some());
+    let member = conclude(of_server, Box::pin(member).await);
+    if trial.is_some() && !matches!(member, Ok(Progress::Done)) {
+        return member;
+    }
+    let archiver = configure_backups(
+        host,
+        &mut written,
+        backups,
+        &own,
+        (trial.is_some(), is_first),
+    );
+    let archiver = conclude(of_backups, Box::pin(archiver).await);
+    // A command repeats its request when a restart has cut the connection.
+    Ok(
+        match (
+            member?,
+            archiver?,
+            trial.and_then(|id| changes.why_rolled_back(id)),
+        ) {
+            (deferred @ Progress::Deferred(_), ..) | (_, deferred @ Progress::Deferred(_), _) => {
+                deferred
+            }
+            (.., Some(reason)) => Progress::RolledBack(reason.to_owned()),
+            (_, progress, None) => progress,
+        },
+    )
 }
 
 fn record(host: &Host, written: &mut Written, lines: &Lines, is_unfinished: bool) -> Outcome {
@@ -66,12 +86,10 @@ fn record(host: &Host, written: &mut Written, lines: &Lines, is_unfinished: bool
 }
 
 fn checked_values(host: &Host, lines: &Lines, own: &Variables) -> Outcome<Variables> {
-    for (name, line) in lines.iter().filter(|(_, line)| !line.is_undo) {
-        host.check_value(name, &line.value, &own[name])?;
-    }
-    Ok(Variables::from_iter(
-        (lines.iter()).map(|(name, line)| (name.clone(), line.value.clone())),
-    ))
+    let value = |(name, line): (&String, &Line)| (name.clone(), line.value.clone());
+    let received = lines.iter().filter(|(_, line)| !line.is_undo);
+    host.check_values(&received.map(value).collect(), own)?;
+    Ok(lines.iter().map(value).collect())
 }
 
 /// The variables of the server among `values`.
@@ -86,16 +104,25 @@ pub(super) fn differ(before: &Config, after: &Config, values: &Variables) -> boo
     options.any(|(_, it)| before.settings.get(it.name).value != after.settings.get(it.name).value)
 }
 
-/// Returns false if the member has begun to start meanwhile, perhaps with the earlier lines.
 async fn configure_member(
     host: &Host,
     written: &mut Written,
     lines: &Lines,
     own: &Variables,
-) -> Outcome<bool> {
+    is_asked: bool,
+) -> Outcome<Progress> {
+    if lines.is_empty() {
+        return Ok(Progress::Done);
+    }
+    written.check_untried(lines)?;
     let values = checked_values(host, lines, own)?;
     let (changes, config) = (server_changes(&values), host.service_config()?.config);
-    let planned = host.edit_settings(&changes)?.config;
+    // A host that was down has not checked the values yet.
+    let planned = if lines.values().all(|line| line.is_undo) {
+        host.edit_settings(&changes)?.config
+    } else {
+        check_member(host, &values, &config).await?
+    };
     let running = package::running_config(host).await;
     let is_resumed = lines.values().any(|line| line.is_resumed);
     let is_outdated = is_resumed || differ(running.as_ref().unwrap_or(&config), &planned, &values);
@@ -103,30 +130,43 @@ async fn configure_member(
         service::is_started(MEMBER).await?,
         service::is_ready(MEMBER).await?,
     );
+    let starting = Progress::Deferred("the member is starting".to_owned());
     if is_outdated && was_started {
+        // Only a member that was ready shows whether new values work.
+        if is_asked && !was_ready && !service::is_failing(MEMBER).await? {
+            return Ok(starting);
+        }
         Box::pin(await_turn(host)).await?;
     }
+    let mut unchanged = written.clone();
     record(host, written, lines, true)?;
     host.configure(&changes, false).await?;
-    let mut outcome = Ok(true);
-    if is_outdated && (was_started || is_resumed) {
-        outcome = restart(host).await.map(|()| true);
+    if is_outdated && was_ready {
+        if let Err(error) = restart(host).await {
+            let earlier =
+                Vec::from_iter(changes.iter().map(|(name, _)| (*name, own[*name].clone())));
+            host.configure(&earlier, false).await?;
+            let outcome = match restart(host).await {
+                Ok(()) => format!("{error}\nThe member runs with its earlier settings"),
+                Err(cause) => format!("{error}\nThe rollback failed too: {cause}"),
+            };
+            unchanged.record_failure(lines, outcome.clone());
+            *written = unchanged;
+            host.write_journal(JOURNAL, written)?;
+            return Err(outcome.into());
+        }
+    } else if is_outdated && (was_started || is_resumed) {
+        // It may lack a quorum, so nothing waits for it unless a command does.
+        host.stop(MEMBER).await?;
+        host.resume_member().await?;
+        if is_asked {
+            host.wait_for(MEMBER).await?;
+        }
     } else if is_outdated && service::is_started(MEMBER).await? {
-        return Ok(false);
+        // It has started meanwhile, perhaps with the earlier lines.
+        return Ok(starting);
     }
-    // The new lines are not tried again, so that a member does not restart forever.
-    if let Err(error) = &outcome
-        && was_ready
-    {
-        let earlier = Vec::from_iter(changes.iter().map(|(name, _)| (*name, own[*name].clone())));
-        host.configure(&earlier, false).await?;
-        outcome = Err(match restart(host).await {
-            Ok(()) => format!("{error}\nThe member runs with its earlier settings").into(),
-            Err(cause) => format!("{error}\nThe rollback failed too: {cause}").into(),
-        });
-    }
-    record(host, written, lines, false)?;
-    outcome
+    record(host, written, lines, false).map(|()| Progress::Done)
 }
 
 async fn restart(host: &Host) -> Outcome {
@@ -145,13 +185,18 @@ pub(crate) fn is_standby(host: &Host) -> Outcome<bool> {
 }
 
 /// The archive that a host has with these values, if any. `own` are its present ones.
-pub(crate) fn archive_request(values: &Variables, own: &Variables) -> Option<ArchiveRequest> {
+pub(crate) fn archive_request(
+    values: &Variables,
+    own: &Variables,
+    is_first: bool,
+) -> Option<ArchiveRequest> {
     let value = |name: &str| values.get(name).or(own.get(name)).cloned();
     let known = variables::of_backups().filter(|name| values.contains_key(*name));
     // A key that the operator has removed is not added again with another change.
     let names = known.chain([etcd_tools::archive_keys::IDENTITY_VARIABLE]);
     Some(ArchiveRequest {
         location: value(LOCATION_VARIABLE).filter(|it| !it.is_empty())?,
+        is_named_here: is_first && values.contains_key(LOCATION_VARIABLE),
         allows_unencrypted: value(etcd_tools::backup::UNENCRYPTED_VARIABLE)? == "true",
         lines: Vec::from_iter(names.filter_map(|name| Some((name, value(name)?)))),
     })
@@ -162,7 +207,7 @@ async fn configure_backups(
     written: &mut Written,
     mut lines: Lines,
     own: &Variables,
-    is_first: bool,
+    (is_trial, is_first): (bool, bool),
 ) -> Outcome<Progress> {
     let (had_archive, mut progress) = (!own[LOCATION_VARIABLE].is_empty(), Progress::Done);
     // A standby is at another site, so it has an archive of its own, or none until it votes.
@@ -178,7 +223,10 @@ async fn configure_backups(
         return Ok(progress);
     }
     let values = checked_values(host, &lines, own)?;
-    let (request, config) = (archive_request(&values, own), host.service_config()?.config);
+    let (request, config) = (
+        archive_request(&values, own, is_first),
+        host.service_config()?.config,
+    );
     let has_archive = request.is_some();
     if !had_archive {
         written.had_timer = service::is_enabled(TIMER).await?;
@@ -193,7 +241,13 @@ async fn configure_backups(
         };
         let archiving = Archiving::plan(host, request, writer).await?;
         if !is_first {
-            archiving.require_shared(host).await?;
+            // Only in a trial has the first host just created the archive.
+            let patience = if is_trial {
+                host.timeout()
+            } else {
+                Duration::ZERO
+            };
+            archiving.require_shared(host, patience).await?;
         }
         record(host, written, &lines, true)?;
         execute(host, async { Ok(archiving) }).await?;
@@ -245,13 +299,9 @@ pub(crate) async fn continue_backups(host: &Host) -> Outcome {
         host.store.state()?.settings.committed(),
     );
     let location = &own[LOCATION_VARIABLE];
-    if !location.is_empty()
-        && cluster
-            .get(LOCATION_VARIABLE)
-            .is_some_and(|it| it != location)
-    {
+    if !location.is_empty() && cluster.get(LOCATION_VARIABLE) != Some(location) {
         let mut values = Variables::from([(LOCATION_VARIABLE.to_owned(), location.clone())]);
-        host.complete_archive(&mut values, &[].into())?;
+        host.complete_archive(&mut values, &[].into(), Vec::new())?;
         host.store.update(now(), |state| {
             Ok(state.settings.add(values, ChangeStage::Committed))
         })?;
@@ -264,14 +314,14 @@ pub(crate) async fn continue_backups(host: &Host) -> Outcome {
         host.report
             .note("NOTHING MAKES BACKUPS: run etcd cluster set ETCD_BACKUP_TO=LOCATION");
     }
-    Ok(())
+    host.compare_encryption().await
 }
 
 /// Applies the committed changes at the end of another command.
 pub(crate) async fn catch_up(host: &Host) -> Outcome {
     let problem = match apply(&host.for_details(), None, false).await {
         Ok(Progress::Done | Progress::UntilPromoted) => return Ok(()),
-        Ok(Progress::Deferred(reason)) => reason,
+        Ok(Progress::Deferred(reason) | Progress::RolledBack(reason)) => reason,
         Err(error) => error.to_string(),
     };
     Err(format!("the member runs, but its host lacks some of the cluster's settings: {problem}\nThe host keeps trying, and etcd cluster set shows what it lacks").into())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::variables::{GOOGLE_KEY, GOOGLE_KEY_FILE, STORE};
-use crate::backup::{SETTINGS, store_prefix, store_variables};
+use crate::backup::{SETTINGS, store_prefix};
 use crate::host::{Host, Outcome};
 use etcd_pki::{Error, Variables};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE};
@@ -16,6 +16,7 @@ impl Host {
         &self,
         values: &mut Variables,
         recovery_keys: &BTreeSet<String>,
+        environment: Vec<(String, String)>,
     ) -> Outcome {
         let Some(location) = values
             .get(LOCATION_VARIABLE)
@@ -25,11 +26,11 @@ impl Host {
             return Ok(());
         };
         let (mut own, is_new) = (self.own_variables()?, !self.archives_to(&location)?);
-        own.extend(store_variables(&location).into_iter().flatten());
+        own.extend(environment);
         let prefix = store_prefix(&location);
-        let credentials = STORE
-            .iter()
-            .filter(|name| prefix.is_some_and(|it| name.starts_with(it)));
+        let credentials = STORE.iter().filter(|name| {
+            prefix.is_some_and(|it| name.replace("GCE_", "GOOGLE_").starts_with(it))
+        });
         values.extend(credentials.map(|name| ((*name).to_owned(), own[*name].clone())));
         // The other hosts lack the file.
         if let Some(path) = values
@@ -41,6 +42,7 @@ impl Host {
             let key: serde_json::Value = serde_json::from_slice(&file)
                 .map_err(|_| format!("{GOOGLE_KEY_FILE} does not name a JSON file"))?;
             values.insert(GOOGLE_KEY.to_owned(), key.to_string());
+            self.report.note(format!("all hosts get a copy of the key in {path}: after you replace it, export {GOOGLE_KEY_FILE} and set the location again"));
         }
 
         let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();

@@ -60,7 +60,7 @@ impl Survey {
         survey.hosts.push(Response {
             name: config.member.name,
             remote: None,
-            settings: Box::pin(inspect(host, proposed, scope == Scope::NewCluster)).await?,
+            settings: Box::pin(inspect(host, proposed, Some(scope))).await?,
         });
         let responses = join_all(others.iter().map(|it| ask_member(host, it, proposed))).await;
         for (member, response) in others.iter().zip(responses) {

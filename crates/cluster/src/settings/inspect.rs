@@ -3,18 +3,23 @@
 use serde::{Deserialize, Serialize};
 
 use super::apply::{archive_request, differ, is_standby, server_changes};
+use super::comparison::Scope;
 use super::variables::{self, METRICS, canonical, is_of_archive};
 use crate::api::{self, deadline};
 use crate::backup::ARCHIVER;
 use crate::backup::archiving::{Archiving, ArchivingHost};
 use crate::host::{Host, Outcome, network, service};
 use crate::package;
+use etcd_base::disk::RealDisk;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb::StatusRequest;
+use etcd_base::settings::AutoCompaction;
 use etcd_config::Config;
 use etcd_config::diagnostics::protection;
 use etcd_pki::{Variables, files};
 use etcd_platform::net::Url;
+use etcd_storage::store;
+use etcd_tools::archive_keys::IDENTITY_VARIABLE;
 use etcd_tools::backup::LOCATION_VARIABLE;
 
 /// The Ansible role writes this file, which overrides `etcd.conf`.
@@ -35,47 +40,44 @@ pub(crate) struct HostSettings {
     /// As [`canonical`] texts, with a remark if a service lacks one. A standby omits its archive.
     pub(super) values: Variables,
     pub(crate) is_archiving: bool,
+    pub(super) has_archive_key: bool,
+    /// Whether the values that were checked, or the command's environment, change `backup.conf`.
+    pub(super) changes_archive: bool,
     /// Whether the values that were checked need a restart of the member.
     pub(super) restarts: bool,
 }
 
-/// Fails unless this host could take `proposed`. `is_replaced` says that its member is about to be
-/// replaced with that of a new cluster.
+/// Fails unless this host could take `proposed`. `scope` is that of a command on this host.
 pub(crate) async fn inspect(
     host: &Host,
     proposed: &Variables,
-    is_replaced: bool,
+    scope: Option<Scope>,
 ) -> Outcome<HostSettings> {
     let (own, config) = (host.own_variables()?, host.service_config()?.config);
     let is_standby = is_standby(host)?;
     let is_shared = |name: &str| !(is_standby && is_of_archive(name));
     let mut values = Variables::new();
     for (name, value) in proposed.iter().filter(|(name, _)| is_shared(name)) {
-        let own = own.get(name);
-        let own = own.ok_or(format!(
-            "{name} is no setting of the cluster in this release"
-        ))?;
-        let value = host.localized(name, value)?;
-        host.check_value(name, &value, own)?;
-        values.insert(name.clone(), value);
+        if !own.contains_key(name) {
+            return Err(format!("{name} is no setting of the cluster in this release").into());
+        }
+        values.insert(name.clone(), host.localized(name, value)?);
     }
+    host.check_values(&values, &own)?;
     let running = package::running_config(host).await;
     let planned = check_member(host, &values, &config).await?;
     let restarts = host.is_configured(&config)
         && differ(running.as_ref().unwrap_or(&config), &planned, &values);
+    let mut changes_archive = false;
     if variables::of_backups().any(|name| values.contains_key(name))
-        && let Some(request) = archive_request(&values, &own)
+        && let Some(request) = archive_request(&values, &own, scope.is_some())
     {
-        let config = &config;
-        Archiving::plan(
-            host,
-            request,
-            ArchivingHost::Member {
-                config,
-                is_replaced,
-            },
-        )
-        .await?;
+        let (config, is_replaced) = (&config, scope == Some(Scope::NewCluster));
+        let writer = ArchivingHost::Member {
+            config,
+            is_replaced,
+        };
+        changes_archive = Archiving::plan(host, request, writer).await?.differs;
     }
 
     let is_archiving = !own[LOCATION_VARIABLE].is_empty() && service::is_started(ARCHIVER).await?;
@@ -100,12 +102,18 @@ pub(crate) async fn inspect(
     Ok(HostSettings {
         values,
         is_archiving,
+        has_archive_key: !own[IDENTITY_VARIABLE].is_empty(),
+        changes_archive,
         restarts,
     })
 }
 
-/// Returns the member's configuration with these values.
-async fn check_member(host: &Host, values: &Variables, config: &Config) -> Outcome<Config> {
+/// Returns the member's configuration with these values, unless they would not work.
+pub(super) async fn check_member(
+    host: &Host,
+    values: &Variables,
+    config: &Config,
+) -> Outcome<Config> {
     let of_role = files::read(&host.path(ANSIBLE_FILE))?.unwrap_or_default();
     for (name, value) in etcd_config::variables(&of_role)? {
         if values.get(&name).is_some_and(|it| *it != value) {
@@ -120,6 +128,26 @@ async fn check_member(host: &Host, values: &Variables, config: &Config) -> Outco
     if let Some(problem) = protection::errors(&planned).first() {
         return Err(format!("the member would not start: {problem}").into());
     }
+    let (retention, suites) = (
+        planned.settings.text("auto-compaction-retention"),
+        planned.settings.texts("cipher-suites"),
+    );
+    if matches!(
+        planned.auto_compaction,
+        Ok(Some(AutoCompaction::Revisions(_)))
+    ) && retention.parse::<u64>().is_err()
+        && values
+            .keys()
+            .any(|name| name.starts_with("ETCD_AUTO_COMPACTION"))
+    {
+        return Err(format!("nothing would ever be compacted, because {retention} is no number of revisions: set the mode and the retention together").into());
+    }
+    if is_changed("cipher-suites")
+        && !suites.is_empty()
+        && !suites.iter().any(|it| it.contains("ECDSA"))
+    {
+        return Err("no client could connect with TLS 1.2, because the members have ECDSA keys: list a cipher suite for those".into());
+    }
     for (name, minimum) in MINIMUMS {
         if is_changed(name) && planned.settings.uint(name) < minimum {
             return Err(format!(
@@ -133,9 +161,7 @@ async fn check_member(host: &Host, values: &Variables, config: &Config) -> Outco
         .quota_bytes
         .filter(|_| is_changed("quota-backend-bytes"))
     {
-        let url = host.store.state()?.own()?.details.client_url.clone();
-        let client = Box::pin(api::connect(&host.store, &url)).await?;
-        let size = u64::try_from(client.status(StatusRequest {}, deadline()).await?.db_size)?;
+        let size = database_bytes(host, config).await?;
         if quota < size + HEADROOM_BYTES {
             let (quota, size) = (HumanBytes(quota), HumanBytes(size));
             return Err(format!("a quota of {quota} would stop all writes, because the database has {size}: choose a larger one, in bytes").into());
@@ -156,4 +182,14 @@ async fn check_member(host: &Host, values: &Variables, config: &Config) -> Outco
         }
     }
     Ok(planned)
+}
+
+async fn database_bytes(host: &Host, config: &Config) -> Outcome<u64> {
+    if !service::is_ready(service::MEMBER).await? {
+        return Ok(store::peek(&RealDisk, &config.member.member_dir())?.content_bytes);
+    }
+    let url = host.store.state()?.own()?.details.client_url.clone();
+    let client = Box::pin(api::connect(&host.store, &url)).await?;
+    let status = client.status(StatusRequest {}, deadline()).await?;
+    Ok(u64::try_from(status.db_size)?)
 }

@@ -16,6 +16,7 @@ pub(super) struct Written {
     variables: BTreeMap<String, Entry>,
     /// Whether the backup timer was enabled before the host began to archive.
     pub(super) had_timer: bool,
+    failure: Option<(Vec<Option<String>>, String)>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -37,15 +38,38 @@ pub(super) struct Line {
     entry: Entry,
 }
 
-impl Line {
-    pub(super) fn change(&self) -> Option<&str> {
-        self.entry.change.as_deref()
-    }
-}
-
 pub(super) type Lines = BTreeMap<String, Line>;
 
+/// The trials that these lines come from.
+pub(super) fn trials(changes: &SettingChanges, lines: &Lines) -> Vec<String> {
+    let is_trial = |id: &String| {
+        changes
+            .get(id)
+            .is_some_and(|it| it.stage == ChangeStage::Trial)
+    };
+    Vec::from_iter(sources(lines).into_iter().flatten().filter(is_trial))
+}
+
+fn sources(lines: &Lines) -> Vec<Option<String>> {
+    Vec::from_iter(lines.values().map(|line| line.entry.change.clone()))
+}
+
 impl Written {
+    /// Remembers that the member did not start with these lines, so that it does not restart for them
+    /// again and again.
+    pub(super) fn record_failure(&mut self, lines: &Lines, error: String) {
+        self.failure = Some((sources(lines), error));
+    }
+
+    pub(super) fn check_untried(&self, lines: &Lines) -> Result<(), String> {
+        match &self.failure {
+            Some((tried, error)) if *tried == sources(lines) => Err(format!(
+                "{error}\nSet the values again once that is corrected"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// The lines that the host lacks. `own` has its present value of each variable that this release
     /// knows. The host takes part in `trial`, and in the trials that it has begun.
     pub(super) fn lacks(
@@ -60,10 +84,11 @@ impl Written {
         let line = |name: &str, own: &str| {
             let written = self.variables.get(name).cloned().unwrap_or_default();
             let (change, value) = newest.get(name).copied().unzip();
-            let is_committed = match &written.change {
-                // After /etc was restored, the host has to learn of its change again.
-                Some(id) => changes.get(id)?.stage == ChangeStage::Committed,
-                None => true,
+            let is_committed = match written.change.as_deref().map(|id| changes.get(id)) {
+                Some(Some(known)) => known.stage == ChangeStage::Committed,
+                // After /etc was restored, the line is newer than all known changes but a command's.
+                Some(None) if trial.is_none() || change != trial => return None,
+                Some(None) | None => true,
             };
             if written.change.as_deref() == change && !written.is_unfinished {
                 return None;

@@ -181,6 +181,9 @@ fn a_host_whose_etc_was_restored_waits_for_the_changes_that_it_has_written() {
     host.changes = restored;
     host.apply(None, 3);
     assert_eq!(host.file, values("new"));
+    let id = host.changes.add(values("newest"), ChangeStage::Trial);
+    host.apply(Some(&id), 3);
+    assert_eq!(host.file, values("newest"));
 }
 
 #[test]

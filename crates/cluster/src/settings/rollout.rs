@@ -15,12 +15,13 @@ use super::variables::{self, METRICS, STORE, canonical};
 use crate::api::Api;
 use crate::arguments::metrics_url;
 use crate::backup::archive_key::recovery_keys;
+use crate::backup::store_variables;
 use crate::host::network::authority_of;
 use crate::host::{Host, Outcome};
 use crate::local_status;
 use crate::plan::{Plan, Steps};
 use etcd_pki::{ChangeStage, Error, Variables, files, now, synchronize};
-use etcd_tools::archive_keys::RECIPIENTS_VARIABLE;
+use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE};
 use etcd_tools::backup::LOCATION_VARIABLE;
 
 const POLL: Duration = Duration::from_millis(500);
@@ -53,6 +54,16 @@ pub(crate) async fn plan(host: &Host, assignments: Vec<(String, String)>) -> Out
         }
         if name == METRICS && !value.is_empty() && !value.contains(',') {
             value = metrics_url(&value).map_err(|error| format!("{name}: {error}"))?;
+        }
+        // An unset variable of the shell must not end the backups.
+        match (&*name, &*value) {
+            (LOCATION_VARIABLE, "") => {
+                return Err(
+                    format!("{name} is empty: name a location, or off to end the backups").into(),
+                );
+            }
+            (LOCATION_VARIABLE, "off") => value.clear(),
+            _ => {}
         }
         if values.insert(name.clone(), value).is_some() {
             return Err(format!("{name} is given twice").into());
@@ -94,7 +105,11 @@ impl Rollout {
         recovery_keys: BTreeSet<String>,
         scope: Scope,
     ) -> Outcome<Self> {
-        host.complete_archive(&mut values, &recovery_keys)?;
+        let may_drop_keys = values.contains_key(IDENTITY_VARIABLE);
+        let environment = values
+            .get(LOCATION_VARIABLE)
+            .and_then(|it| store_variables(it));
+        host.complete_archive(&mut values, &recovery_keys, environment.unwrap_or_default())?;
         for (name, value) in &mut values {
             *value = host.generalized(name, value)?;
         }
@@ -105,6 +120,17 @@ impl Rollout {
                 "nothing was changed, because not all hosts accept the settings:\n  {refusals}"
             )
             .into());
+        }
+        if !may_drop_keys
+            && values.get(IDENTITY_VARIABLE).is_some_and(String::is_empty)
+            && let Some(other) = survey.hosts.iter().find(|it| {
+                it.settings
+                    .values
+                    .get(IDENTITY_VARIABLE)
+                    .is_some_and(|it| !it.is_empty())
+            })
+        {
+            return Err(format!("{} encrypts its backups, and this host does not: run this command there, or add {RECIPIENTS_VARIABLE}", other.name).into());
         }
         let absent = survey.absent.join(", ");
         // Otherwise two parts of a cluster could make changes that neither has checked.
@@ -139,13 +165,21 @@ impl Rollout {
         if self.requires_encryption {
             steps.require_encryption();
         }
+        if self
+            .values
+            .get(IDENTITY_VARIABLE)
+            .is_some_and(|it| !it.is_empty())
+        {
+            steps.then(report_refused_archivers(steps.host));
+        }
     }
 
     fn is_lacking(&self, target: &Response) -> bool {
-        self.values.iter().any(|(name, value)| {
-            let found = target.settings.values.get(name);
-            found.is_some_and(|it| *it != canonical(name, value))
-        })
+        target.settings.changes_archive
+            || self.values.iter().any(|(name, value)| {
+                let found = target.settings.values.get(name);
+                found.is_some_and(|it| *it != canonical(name, value))
+            })
     }
 
     async fn begin(&self, host: &Host) -> Outcome {
@@ -199,7 +233,7 @@ impl Rollout {
         self.advance(host, stage).await?;
         let mut errors = Vec::new();
         for target in self.survey.hosts.iter().rev() {
-            let error = apply_on(host, target, None).await.err();
+            let error = apply_on(host, target, self.change.get(), true).await.err();
             errors.extend(error.map(|error| format!("{}: {error}", target.name)));
         }
         if errors.is_empty() {
@@ -212,12 +246,15 @@ impl Rollout {
         .into())
     }
 
-    async fn note_differences(&self, host: &Host) -> Outcome {
+    /// Fails if a host still lacks one of the values, and notes the other differences.
+    async fn compare(&self, host: &Host) -> Outcome {
         let survey = Survey::of(host, &Variables::new(), Scope::Cluster).await?;
         for [member, name, value] in survey.differences(&host.store.state()?.settings.committed()) {
-            host.report.note(format!(
-                "{member} differs from the cluster, with {name}={value}"
-            ));
+            let difference = format!("{member} differs from the cluster, with {name}={value}");
+            if self.values.contains_key(name) {
+                return Err(format!("{difference}: repeat this command").into());
+            }
+            host.report.note(difference);
         }
         Ok(())
     }
@@ -235,7 +272,7 @@ impl Plan for Rollout {
                 } else {
                     ""
                 };
-                let applied = async { apply_on(host, target, self.change.get()).await };
+                let applied = async { apply_on(host, target, self.change.get(), false).await };
                 if self.is_lacking(target) {
                     let name = target.remote.as_ref().map_or("this host", |_| &target.name);
                     trial.change(format!("apply the settings on {name}{restart}"), applied);
@@ -254,21 +291,50 @@ impl Plan for Rollout {
             }
         }
         self.list_around(switch, steps);
-        if self.survey.hosts.len() > 1 {
-            steps.then(self.note_differences(host));
-        }
+        steps.then(self.compare(host));
         Ok(())
     }
 }
 
-/// Waits until a host has applied the committed changes and `trial`.
-async fn apply_on(host: &Host, target: &Response, trial: Option<&String>) -> Outcome {
+/// Fails if the members refuse the archiver of a standby, which keeps its own location.
+async fn report_refused_archivers(host: &Host) -> Outcome {
+    if !host.is_encryption_required().await? {
+        return Ok(());
+    }
+    let survey = Survey::of(host, &Variables::new(), Scope::Cluster).await?;
+    let refused = survey
+        .hosts
+        .iter()
+        .filter(|it| it.settings.is_archiving && !it.settings.has_archive_key);
+    let advice = "run etcd cluster init --backup-to there, with an encrypted or a new location";
+    if !survey.outdated.is_empty() {
+        host.report.note(format!(
+            "the members refuse archivers that do not encrypt. If another host has one, {advice}"
+        ));
+        return Ok(());
+    }
+    match &*Vec::from_iter(refused.map(|it| &*it.name)).join(", ") {
+        "" => Ok(()),
+        names => Err(format!(
+            "encryption is enabled, so the members now refuse the archivers of {names}: {advice}"
+        )
+        .into()),
+    }
+}
+
+/// Waits until a host has applied `trial`, or with `is_undo` has undone it.
+async fn apply_on(
+    host: &Host,
+    target: &Response,
+    trial: Option<&String>,
+    is_undo: bool,
+) -> Outcome {
     let (began, mut limit) = (Instant::now(), host.timeout());
     loop {
         let progress = match &target.remote {
             None => {
                 host.begin()?;
-                Ok(apply(&host.for_details(), trial.map(|it| &**it), trial.is_some()).await?)
+                Ok(apply(&host.for_details(), trial.map(|it| &**it), !is_undo).await?)
             }
             Some((id, details)) => {
                 // A command on that host may be waiting for this one in turn.
@@ -276,7 +342,9 @@ async fn apply_on(host: &Host, target: &Response, trial: Option<&String>) -> Out
                 host.report.waiting(format!("for {}", target.name));
                 let synchronized = Box::pin(synchronize(&host.store, &details.peer_address)).await;
                 let state = host.store.state()?;
-                if let Some(reason) = trial.and_then(|id| state.settings.why_rolled_back(id)) {
+                if let Some(reason) = trial.and_then(|id| state.settings.why_rolled_back(id))
+                    && !is_undo
+                {
                     return Err(reason.into());
                 }
                 let task = Task {
@@ -296,6 +364,8 @@ async fn apply_on(host: &Host, target: &Response, trial: Option<&String>) -> Out
         let reason = match progress {
             Ok(Progress::Done | Progress::UntilPromoted) => return Ok(()),
             Ok(Progress::Deferred(reason)) | Err(Error::Unreachable(reason)) => reason,
+            Ok(Progress::RolledBack(_)) if is_undo => return Ok(()),
+            Ok(Progress::RolledBack(reason)) => return Err(reason.into()),
             Err(error) => return Err(error.into()),
         };
         if began.elapsed() >= limit {

@@ -43,6 +43,8 @@ pub(crate) enum Progress {
     UntilPromoted,
     /// The host cannot apply the changes yet, for this reason.
     Deferred(String),
+    /// The trial has been rolled back for this reason, and the host has undone it.
+    RolledBack(String),
 }
 
 /// Gives a task to another host, by its ID.
@@ -82,7 +84,7 @@ pub(crate) async fn work(host: &Host) -> Outcome {
         let timeout = task.timeout.map(|it| it.min(TIMEOUT_MAX));
         let host = &host.with_options(timeout, task.restarts_now);
         Outcome::Ok(match (task.inspect, task.trial) {
-            (Some(values), _) => serde_json::to_value(inspect(host, &values, false).await?)?,
+            (Some(values), _) => serde_json::to_value(inspect(host, &values, None).await?)?,
             (None, trial) => serde_json::to_value(match host.begin() {
                 Ok(()) => apply(host, trial.as_deref(), false).await?,
                 Err(error) => Progress::Deferred(error.to_string()),

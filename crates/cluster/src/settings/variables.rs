@@ -35,8 +35,17 @@ const ARCHIVE: [&str; 4] = [
     RECIPIENTS_VARIABLE,
 ];
 /// The stores' other variables stay the host's, because some of them make the archiver run a
-/// program, send a file, or use the machine's own identity.
-pub(super) const STORE: [&str; 26] = [
+/// program or send a file.
+pub(super) const STORE: [&str; 35] = [
+    "AWS_METADATA_ENDPOINT",
+    "GCE_METADATA_HOST",
+    "AZURE_MSI_ENDPOINT",
+    "AWS_TOKEN",
+    "AWS_REQUEST_PAYER",
+    "GOOGLE_BEARER_TOKEN",
+    "AZURE_STORAGE_ACCESS_KEY",
+    "AZURE_STORAGE_SAS_KEY",
+    "AZURE_STORAGE_TOKEN",
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
@@ -63,6 +72,24 @@ pub(super) const STORE: [&str; 26] = [
     "AZURE_CLIENT_SECRET",
     "AZURE_TENANT_ID",
     "AZURE_ALLOW_HTTP",
+];
+
+/// The values with which the archiver uses the machine's own identity.
+const INSTANCE: [(&str, &str); 3] = [
+    ("AWS_METADATA_ENDPOINT", "http://169.254.169.254"),
+    ("GCE_METADATA_HOST", "169.254.169.254"),
+    (
+        "AZURE_MSI_ENDPOINT",
+        "http://169.254.169.254/metadata/identity/oauth2/token",
+    ),
+];
+/// The variables that send requests elsewhere than to a provider.
+const ENDPOINTS: [&str; 5] = [
+    "AWS_ENDPOINT",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "GOOGLE_BASE_URL",
+    "AZURE_STORAGE_ENDPOINT",
 ];
 
 static SERVER: LazyLock<Vec<(String, &Opt)>> =
@@ -165,6 +192,28 @@ impl Host {
         })
     }
 
+    /// Like [`Self::check_value`], and for the combinations that result with the host's `own`.
+    pub(super) fn check_values(&self, values: &Variables, own: &Variables) -> Outcome {
+        for (name, value) in values {
+            self.check_value(name, value, &own[name])?;
+        }
+        let merged = |name: &str| values.get(name).unwrap_or(&own[name]);
+        let set = |name: &&str| !merged(name).is_empty();
+        if let Some(identity) = INSTANCE.map(|it| it.0).into_iter().find(set)
+            && let Some(endpoint) = ENDPOINTS
+                .into_iter()
+                .filter(set)
+                .find(|it| [identity, it].iter().any(|it| *merged(it) != own[*it]))
+        {
+            return Err(format!("{endpoint} would receive the credentials of {identity}: set both in each host's backup.conf first").into());
+        }
+        let mut counts = RETENTION.into_iter().filter(|name| name.contains("_KEEP_"));
+        if counts.all(|name| merged(name).parse() == Ok(0)) {
+            return Err("ETCD_BACKUP_KEEP_*: all are 0, so nothing would be kept".into());
+        }
+        Ok(())
+    }
+
     /// Fails unless another host may choose this value. `own` is the present one, which the operator
     /// has chosen. The server's parser checks the types of its options later.
     pub(crate) fn check_value(&self, name: &str, value: &str, own: &str) -> Outcome {
@@ -192,6 +241,10 @@ impl Host {
                 "an s3://, gs:// or az:// URL, or a directory in /srv, /mnt, /media or /backup, unless this host's backup.conf names it already",
             ),
             IDENTITY_VARIABLE if value == self.cluster_key_path() => return Ok(()),
+            _ if let Some((_, usual)) = INSTANCE.iter().find(|it| it.0 == name) => (
+                value.trim_end_matches('/') == *usual,
+                "the provider's address, or be set in each host's backup.conf first",
+            ),
             IDENTITY_VARIABLE | RECIPIENTS_VARIABLE | GOOGLE_KEY_FILE => {
                 (false, "set in each host's backup.conf first")
             }
