@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::settings::variables;
+use crate::variables;
 use etcd_base::types::BoxError;
 use etcd_platform::net::Url;
 

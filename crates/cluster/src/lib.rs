@@ -27,6 +27,8 @@ mod restore;
 mod settings;
 mod standby;
 mod status;
+mod stop_check;
+mod variables;
 
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -37,7 +39,7 @@ use arguments::{ArchiverCommand, CertCommand, ClusterCommand, Command, Common};
 use backup::archive_key;
 use cert::{agent, certificates, issue, permissions, rotate, secure};
 use host::{Host, Outcome};
-use membership::{init, invite, join, leave, repair, stop_check, witness};
+use membership::{init, invite, join, leave, repair, witness};
 pub use package::run_previous_program;
 use plan::execute;
 use restore::{drill, recover};

@@ -9,13 +9,15 @@ use crate::host::network::authority_of;
 use crate::host::restore_journal::{self, Phase};
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
-use crate::membership::join;
 use crate::peers::PeerPorts;
 use crate::{data, package, standby};
 use etcd_config::Config;
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::PkiState;
+
+/// The journal entry of an unfinished join, with the inherited settings.
+pub(crate) const JOINING: &str = "join";
 
 #[derive(Clone, Copy, PartialEq)]
 enum HostState {
@@ -196,7 +198,7 @@ fn classify(
         .any(|url| !url.is_tls() && !url.is_unix());
     Ok(if pki.own()?.removed {
         HostState::Removed
-    } else if has_entry(join::JOURNAL)? {
+    } else if has_entry(JOINING)? {
         HostState::Joining
     } else if is_alone && pki.registry.invitations.is_empty() && !config.cluster.join_existing {
         HostState::Initializing

@@ -1,5 +1,6 @@
-//! The cluster's settings, as the changes that commands have made to them (ADR 67). Names and values
-//! are opaque text here. They are replicated with the keys, because they include credentials.
+//! The cluster's settings, as the changes that commands have made to them (ADR 67). Names and
+//! values are opaque text here. They are replicated with the keys, because they include
+//! credentials.
 //!
 //! Like the registry, this is a CRDT: changes are only added, and their stages only advance.
 

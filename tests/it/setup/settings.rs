@@ -1,4 +1,5 @@
-//! `etcd cluster set`, and what joining, leaving and recovering hosts do with the cluster's settings.
+//! `etcd cluster set`, and what joining, leaving and recovering hosts do with the cluster's
+//! settings.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -93,7 +94,7 @@ fn a_setting_reaches_all_hosts_or_none() {
         "the default needs no restart"
     );
 
-    // All hosts find the port free, but they share it, so that the second one cannot start.
+    // All hosts find the port free, but they share it, so that the second one cannot take it.
     let port = free_port();
     let output = a.run(&format!(
         "cluster set ETCD_LISTEN_METRICS_URLS=127.0.0.1:{port}"
@@ -105,7 +106,7 @@ fn a_setting_reaches_all_hosts_or_none() {
     );
     assert_eq!(each("ETCD_LISTEN_METRICS_URLS"), [""; 3]);
     let untouched = (hosts.iter().zip(&pids)).filter(|(host, before)| pid(host) == **before);
-    assert_eq!(untouched.count(), 1, "the first failure stops the rest");
+    assert_eq!(untouched.count(), 2, "the first failure stops the rest");
     assert_eq!(a.etcd("cluster set")["differences"], json!([]));
 }
 
@@ -304,6 +305,32 @@ fn a_host_that_cannot_take_a_value_keeps_running_and_blocks_no_other() {
             .then_some(())
     });
     assert_eq!(setting(&b, "ETCD_LISTEN_METRICS_URLS"), "");
+}
+
+#[test]
+fn a_member_that_does_not_start_gets_its_earlier_settings() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    let log = host.path("var/log/etcd/audit.log");
+    fs::create_dir_all(&log).unwrap();
+    let set = format!(
+        "cluster set ETCD_AUDIT_LOG={} ETCD_MAX_TXN_OPS=200",
+        log.display()
+    );
+    let output = host.run(&set);
+    assert!(
+        text(&output).contains("The member runs with its earlier settings"),
+        "{}",
+        text(&output)
+    );
+    assert_eq!(
+        ["ETCD_AUDIT_LOG", "ETCD_MAX_TXN_OPS"].map(|it| setting(&host, it)),
+        [""; 2]
+    );
+    assert_eq!(host.etcdctl("put k v"), "OK\n");
+    fs::remove_dir(&log).unwrap();
+    host.etcd(&set);
+    assert!(log.is_file());
 }
 
 #[test]

@@ -155,8 +155,8 @@ impl Archiving {
         Ok(())
     }
 
-    /// Fails unless a new directory shows the archive that another host writes. It could otherwise be
-    /// the mount point of a share, or any path that the other host has made up.
+    /// Fails unless a new directory shows the archive that another host writes. It could otherwise
+    /// be the mount point of a share, or any path that the other host has made up.
     pub(crate) async fn require_shared(&self, host: &Host, patience: Duration) -> Outcome {
         let (location, began) = (&self.request.location, Instant::now());
         if backup::store_prefix(location).is_some() || host.archives_to(location)? {

@@ -6,6 +6,7 @@ mod encryption_policy;
 pub(crate) mod revisions;
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Component, Path};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -166,7 +167,21 @@ async fn request<T>(
     let cause = Arc::new(OnceLock::new());
     let retried = cause.clone();
     let notice = Arc::new(move |cause: &str| drop(retried.set(cause.to_owned())));
-    let storage = storage::open(location, variables, notice)?;
+    // The archiver has only `variables`, so the caller's own credentials must not stand in for
+    // them.
+    let is_of_store = |name: &OsString| {
+        store_prefix(location).is_some_and(|it| name.to_string_lossy().starts_with(it))
+    };
+    let environment = std::env::vars_os().filter(|(name, _)| !is_of_store(name));
+    let variables = variables
+        .iter()
+        .map(|(name, value)| (name.into(), value.into()));
+    let storage = storage::open_with(
+        location,
+        variables.chain(environment).collect(),
+        None,
+        notice,
+    )?;
     match tokio::time::timeout(timeout, send(&*storage)).await {
         Ok(result) => result.map_err(ArchiveAccessError::Request),
         Err(_) => Err(match cause.get() {

@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use super::enrollment::known_names;
 use crate::api;
 use crate::host::{Host, Outcome};
-use crate::settings::{task, variables};
+use crate::settings::task;
+use crate::variables;
 use etcd_config::ServiceConfig;
 use etcd_pki::{
     AGENT_SOCKET, Agent, Error, HostDetails, LocalMember, Overview, PkiStore, files, names,

@@ -20,7 +20,7 @@ use crate::plan::{Plan, Steps};
 use crate::settings::Scope;
 use crate::settings::apply::{archive_request, is_standby, server_changes};
 use crate::settings::rollout::Rollout;
-use crate::settings::variables::METRICS;
+use crate::variables::METRICS;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_config::Config;
@@ -258,7 +258,8 @@ fn check_start_state(
     Err(problem.into())
 }
 
-/// The options as arguments of `etcd cluster set`. `compacts` says that the default retention applies.
+/// The options as arguments of `etcd cluster set`. `compacts` says that the default retention
+/// applies.
 fn option_values(options: &Init, compacts: bool) -> Variables {
     let retention = options.history_retention.or(compacts.then_some(RETENTION));
     let values = [

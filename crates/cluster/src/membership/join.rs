@@ -12,21 +12,19 @@ use crate::host::settings::{
     Changes, address_settings, initial_cluster, membership_settings, peer_url,
 };
 use crate::host::{Host, Outcome};
+use crate::local_status::JOINING;
 use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps};
 use crate::settings::apply::{catch_up as take_settings, keep_own_lines, server_changes};
-use crate::settings::variables::METRICS;
 use crate::standby::{self, STANDBY};
 use crate::status::gather;
+use crate::variables::METRICS;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
 use etcd_config::{Config, SETTINGS_FILE, ServiceConfig};
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, Token};
-
-/// The journal entry with the inherited settings.
-pub(crate) const JOURNAL: &str = "join";
 
 pub(crate) struct JoinPlan {
     config: Config,
@@ -60,7 +58,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
     service::require(&[MEMBER, AGENT]).await?;
     let service = host.service_config()?;
     let stored = data::stored(&service.config)?;
-    let journaled = host.read_journal::<Vec<(String, String)>>(JOURNAL)?;
+    let journaled = host.read_journal::<Vec<(String, String)>>(JOINING)?;
     // A cluster of two has no quorum without the member that an interrupted join has left stopped.
     let is_unfinished = journaled.is_some()
         && host.is_configured(&service.config)
@@ -214,7 +212,7 @@ impl Plan for JoinPlan {
         } = self;
         match &self.enrollment {
             Some(enrollment) => {
-                steps.then(async { host.write_journal(JOURNAL, &self.inherited) });
+                steps.then(async { host.write_journal(JOINING, &self.inherited) });
                 steps.enroll(enrollment, details);
             }
             None => steps.add_names(&self.names),
@@ -262,7 +260,7 @@ impl Plan for JoinPlan {
         }
         steps.wait_for(MEMBER);
         steps.announce();
-        steps.then(async { host.clear_journal(JOURNAL) });
+        steps.then(async { host.clear_journal(JOINING) });
         if let Some(archiving) = &self.archiving {
             archiving.list(host, steps)?;
         }

@@ -7,5 +7,4 @@ pub(crate) mod join;
 pub(crate) mod leave;
 pub(crate) mod repair;
 mod repair_host;
-pub(crate) mod stop_check;
 pub(crate) mod witness;

@@ -18,7 +18,7 @@ use crate::host::settings::{Changes, peer_url, url_list};
 use crate::host::{Host, Outcome};
 use crate::plan::Steps;
 use crate::settings::apply::server_changes;
-use crate::settings::variables::METRICS;
+use crate::variables::METRICS;
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
 use etcd_config::diagnostics::{pitfalls, quota};

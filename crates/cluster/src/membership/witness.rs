@@ -1,7 +1,7 @@
 //! `etcd cluster witness`. The member makes the change, through its peer port, so that it works on
 //! manual clusters too.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 
@@ -18,7 +18,6 @@ use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
-use etcd_doctor::StopVerdict;
 use etcd_member::node::{WitnessCommand, witness_record_name, witness_test_name};
 use etcd_pki::now;
 
@@ -26,9 +25,6 @@ use etcd_pki::now;
 /// outcome.
 const CHANGE_MARGIN: Duration = Duration::from_secs(30);
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for a member's probe of a slow store. A successful probe stays valid for the same
-/// time.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 const EXPERIMENTAL: &str = "the witness is experimental: it has been tested against MinIO and against models of S3, GCS, Azure and \
     R2, but not against those services";
 
@@ -310,40 +306,6 @@ impl WitnessPlan {
             .command_witness(&self.own, &command)
             .await
             .map(drop)
-    }
-}
-
-/// Whether the other member can continue without this one. `probed` is the time of the other
-/// member's last successful probe of the witness.
-pub(crate) async fn judge_stop(
-    peers: &PeerPorts,
-    stored: &StoredMember,
-    probed: &mut Option<Instant>,
-) -> StopVerdict {
-    let own = stored.member_id.0;
-    let voters: Vec<_> = stored.membership.voters().cloned().collect();
-    let facts = crate::status::gather(peers, &voters).await;
-    let verdict = facts.judge_stop(&[own]);
-    let Some(other) = voters.iter().find(|it| it.id != own) else {
-        return verdict;
-    };
-    // If no report has shown the witness, two voters get the verdict `Impossible`, so wait for the
-    // other member's report.
-    if verdict == StopVerdict::Impossible && facts.metrics_of(other.id).is_none() {
-        return StopVerdict::Waiting(vec![other.name.clone()]);
-    }
-    if verdict != StopVerdict::Safe || probed.is_some_and(|at| at.elapsed() < PROBE_TIMEOUT) {
-        return verdict;
-    }
-    // The other member's metrics may be a minute old, so have it probe the witness now.
-    let patient = peers.with_timeout(PROBE_TIMEOUT);
-    match patient.command_witness(other, &WitnessCommand::Probe).await {
-        Ok(_) => {
-            *probed = Some(Instant::now());
-            // The other host may have stopped its member meanwhile.
-            Box::pin(judge_stop(peers, stored, probed)).await
-        }
-        Err(_) => StopVerdict::Waiting(vec![format!("the witness, as seen from {}", other.name)]),
     }
 }
 

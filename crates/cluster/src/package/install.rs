@@ -17,8 +17,8 @@ use super::running::{self, INSTANCES, MainProcess};
 use crate::data;
 use crate::host::service::{self, MEMBER, has_systemd, systemctl};
 use crate::host::{Host, Outcome};
-use crate::membership::stop_check;
 use crate::peers::PeerPorts;
+use crate::stop_check;
 
 /// The check of a migration is retried, because a running upstream etcd may overwrite pages while
 /// they are read.

@@ -16,8 +16,8 @@ use super::{former, release, units};
 use crate::data;
 use crate::host::service::{self, MEMBER, SOCKET, has_systemd};
 use crate::host::{Host, Outcome};
-use crate::membership::stop_check;
 use crate::peers::PeerPorts;
+use crate::stop_check;
 
 pub(super) const FEDORA_SETTINGS: &str = "/etc/etcd/etcd.conf";
 

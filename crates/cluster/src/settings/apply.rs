@@ -6,21 +6,22 @@ use std::time::Duration;
 use super::inspect::check_member;
 use super::journal::{JOURNAL, Line, Lines, Written, trials};
 use super::task::Progress;
-use super::variables::{self, is_of_archive};
 use crate::backup::archiving::{Archiving, ArchivingHost};
 use crate::backup::{ARCHIVER, ArchiveRequest, SETTINGS, TIMER};
 use crate::host::service::{self, MEMBER};
 use crate::host::settings::Changes;
 use crate::host::{Host, Outcome};
-use crate::membership::stop_check::await_turn;
 use crate::plan::execute;
+use crate::stop_check::await_turn;
+use crate::variables::{self, is_of_archive};
 use crate::{api, data, local_status, package, standby};
 use etcd_config::Config;
 use etcd_pki::{ChangeStage, Variables, files, now};
 use etcd_tools::backup::LOCATION_VARIABLE;
 
-/// Applies the committed changes and `trial`, and undoes those that were rolled back. A failure rolls
-/// back the trials that it concerns. `is_first` says that the operator has run the command here.
+/// Applies the committed changes and `trial`, and undoes those that were rolled back. A failure
+/// rolls back the trials that it concerns. `is_first` says that the operator has run the command
+/// here.
 pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> Outcome<Progress> {
     if let Err(reason) = local_status::require_member(host) {
         return Ok(Progress::Deferred(reason.to_string()));
@@ -98,7 +99,8 @@ pub(crate) fn server_changes(values: &Variables) -> Changes {
     Vec::from_iter(known.filter_map(|(name, _)| Some((name, values.get(name)?.clone()))))
 }
 
-/// Whether the member needs a restart to get from one configuration to another, for these variables.
+/// Whether the member needs a restart to get from one configuration to another, for these
+/// variables.
 pub(super) fn differ(before: &Config, after: &Config, values: &Variables) -> bool {
     let mut options = variables::of_server().filter(|it| values.contains_key(it.0));
     options.any(|(_, it)| before.settings.get(it.name).value != after.settings.get(it.name).value)
@@ -252,7 +254,8 @@ async fn configure_backups(
         record(host, written, &lines, true)?;
         execute(host, async { Ok(archiving) }).await?;
     } else {
-        // An earlier location gets no checks, because it may fail and still be the one to return to.
+        // An earlier location gets no checks, because it may fail and still be the one to return
+        // to.
         let edits =
             (values.iter()).map(|(name, it)| (&**name, Some(&**it).filter(|it| !it.is_empty())));
         let file = files::read(&host.path(SETTINGS))?.unwrap_or_default();

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::variables::{GOOGLE_KEY, GOOGLE_KEY_FILE, STORE};
 use crate::backup::{SETTINGS, store_prefix};
 use crate::host::{Host, Outcome};
+use crate::variables::{GOOGLE_KEY, GOOGLE_KEY_FILE, STORE};
 use etcd_pki::{Error, Variables};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE};
 use etcd_tools::backup::{LOCATION_VARIABLE, UNENCRYPTED_VARIABLE};

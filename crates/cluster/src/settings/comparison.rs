@@ -5,12 +5,12 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::inspect::{HostSettings, inspect};
-use super::task::{Task, ask};
-use super::variables::canonical;
+use super::task::{SettingsTask, ask};
 use crate::data;
 use crate::host::network::{authority_of, reach};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
+use crate::variables::canonical;
 use etcd_base::secrets::without_secrets;
 use etcd_core::membership::Member;
 use etcd_pki::{Error, HostDetails, Variables, synchronize};
@@ -125,9 +125,9 @@ async fn ask_member(
     };
     // Every release responds to this, and the host needs the changes that it has missed.
     let id = Box::pin(synchronize(&host.store, &details.peer_address)).await?;
-    let task = Task {
+    let task = SettingsTask {
         inspect: Some(proposed.clone()),
-        ..Task::default()
+        ..SettingsTask::default()
     };
     match ask(host, (&id, details), task).await {
         Err(Error::Unreachable(_)) => Ok(None),

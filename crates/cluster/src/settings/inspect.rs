@@ -1,15 +1,16 @@
-//! What a host has of the cluster's settings, and whether it could take new values. Changes nothing.
+//! What a host has of the cluster's settings, and whether it could take new values. Changes
+//! nothing.
 
 use serde::{Deserialize, Serialize};
 
 use super::apply::{archive_request, differ, is_standby, server_changes};
 use super::comparison::Scope;
-use super::variables::{self, METRICS, canonical, is_of_archive};
 use crate::api::{self, deadline};
 use crate::backup::ARCHIVER;
 use crate::backup::archiving::{Archiving, ArchivingHost};
 use crate::host::{Host, Outcome, network, service};
 use crate::package;
+use crate::variables::{self, METRICS, canonical, is_of_archive};
 use etcd_base::disk::RealDisk;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb::StatusRequest;

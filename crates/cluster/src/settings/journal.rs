@@ -55,8 +55,8 @@ fn sources(lines: &Lines) -> Vec<Option<String>> {
 }
 
 impl Written {
-    /// Remembers that the member did not start with these lines, so that it does not restart for them
-    /// again and again.
+    /// Remembers that the member did not start with these lines, so that it does not restart for
+    /// them again and again.
     pub(super) fn record_failure(&mut self, lines: &Lines, error: String) {
         self.failure = Some((sources(lines), error));
     }
@@ -70,8 +70,8 @@ impl Written {
         }
     }
 
-    /// The lines that the host lacks. `own` has its present value of each variable that this release
-    /// knows. The host takes part in `trial`, and in the trials that it has begun.
+    /// The lines that the host lacks. `own` has its present value of each variable that this
+    /// release knows. The host takes part in `trial`, and in the trials that it has begun.
     pub(super) fn lacks(
         &self,
         changes: &SettingChanges,
@@ -86,7 +86,8 @@ impl Written {
             let (change, value) = newest.get(name).copied().unzip();
             let is_committed = match written.change.as_deref().map(|id| changes.get(id)) {
                 Some(Some(known)) => known.stage == ChangeStage::Committed,
-                // After /etc was restored, the line is newer than all known changes but a command's.
+                // After /etc was restored, the line is newer than all known changes but a
+                // command's.
                 Some(None) if trial.is_none() || change != trial => return None,
                 Some(None) | None => true,
             };
@@ -114,7 +115,8 @@ impl Written {
         (lines.filter_map(|(name, own)| Some((name.clone(), line(name, own)?)))).collect()
     }
 
-    /// Records that lines are about to be written, or else that nothing more is to be done for them.
+    /// Records that lines are about to be written, or else that nothing more is to be done for
+    /// them.
     pub(super) fn record(&mut self, lines: &Lines, is_unfinished: bool) {
         for (name, line) in lines {
             let entry = Entry {

@@ -10,6 +10,6 @@ mod journal;
 mod model_tests;
 pub(crate) mod rollout;
 pub(crate) mod task;
-pub(crate) mod variables;
+mod values;
 
 pub(crate) use comparison::{Scope, Survey, show};

@@ -1,7 +1,7 @@
 //! `etcd cluster set NAME=VALUE…`, and the options of `etcd cluster init`.
 //!
-//! All hosts check a change first. It is then a trial, which one host applies after the other, and is
-//! committed when all have. The first failure rolls it back.
+//! All hosts check a change first. It is then a trial, which one host applies after the other, and
+//! is committed when all have. The first failure rolls it back.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use super::apply::{apply, is_standby};
 use super::comparison::{Response, Scope, Survey};
 use super::inspect::ANSIBLE_FILE;
-use super::task::{Progress, Task, ask, patience};
-use super::variables::{self, METRICS, STORE, canonical};
+use super::task::{Progress, SettingsTask, ask, patience};
 use crate::api::Api;
 use crate::arguments::metrics_url;
 use crate::backup::archive_key::recovery_keys;
@@ -20,6 +19,7 @@ use crate::host::network::authority_of;
 use crate::host::{Host, Outcome};
 use crate::local_status;
 use crate::plan::{Plan, Steps};
+use crate::variables::{self, METRICS, STORE, canonical};
 use etcd_pki::{ChangeStage, Error, Variables, files, now, synchronize};
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE};
 use etcd_tools::backup::LOCATION_VARIABLE;
@@ -347,9 +347,9 @@ async fn apply_on(
                 {
                     return Err(reason.into());
                 }
-                let task = Task {
+                let task = SettingsTask {
                     trial: trial.cloned(),
-                    ..Task::default()
+                    ..SettingsTask::default()
                 };
                 match synchronized {
                     Ok(_) => {

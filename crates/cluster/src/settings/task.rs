@@ -26,7 +26,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 const PAUSES: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(900)];
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Task {
+pub(super) struct SettingsTask {
     /// `Some`: check these values, and respond with `HostSettings`. Otherwise, apply the changes,
     /// and respond with [`Progress`].
     pub(super) inspect: Option<Variables>,
@@ -51,9 +51,9 @@ pub(crate) enum Progress {
 pub(super) async fn ask<T: DeserializeOwned>(
     host: &Host,
     (id, details): (&str, &HostDetails),
-    task: Task,
+    task: SettingsTask,
 ) -> Result<T, Error> {
-    let task = Task {
+    let task = SettingsTask {
         timeout: host.explicit_timeout(),
         restarts_now: host.restarts_now,
         ..task
@@ -80,7 +80,8 @@ pub(crate) async fn work(host: &Host) -> Outcome {
     input.read_line(&mut line)?;
     let result = async {
         // The library's message may quote a credential.
-        let task: Task = serde_json::from_str(&line).map_err(|_| "the task is malformed")?;
+        let task: SettingsTask =
+            serde_json::from_str(&line).map_err(|_| "the task is malformed")?;
         let timeout = task.timeout.map(|it| it.min(TIMEOUT_MAX));
         let host = &host.with_options(timeout, task.restarts_now);
         Outcome::Ok(match (task.inspect, task.trial) {
@@ -137,7 +138,7 @@ pub(crate) async fn follow(
         } else if retry_at.is_none_or(|at| Instant::now() < at) {
             continue;
         }
-        let task = serde_json::to_value(Task::default()).unwrap_or_default();
+        let task = serde_json::to_value(SettingsTask::default()).unwrap_or_default();
         let progress = delegate(root, &task).await;
         let progress =
             progress.and_then(|it| serde_json::from_value(it).map_err(|it| it.to_string()));

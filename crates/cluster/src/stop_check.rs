@@ -16,8 +16,10 @@ use crate::peers::PeerPorts;
 use crate::plan::Steps;
 use etcd_config::Config;
 use etcd_core::membership::Member;
+use etcd_datadir::migration::StoredMember;
 use etcd_doctor::prometheus::Metrics;
 use etcd_doctor::{StopVerdict, is_cut, judge_stop, seconds_now};
+use etcd_member::node::WitnessCommand;
 
 /// The length of a voter's time slot. The time after [`DECISION_SECONDS`] allows for clock error,
 /// the probes and the member's shutdown.
@@ -27,6 +29,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long no member must serve reads before the quorum counts as lost. An election takes much
 /// less.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
+/// The timeout for a member's probe of a slow store. A successful probe stays valid for the same
+/// time.
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(host: &Host) -> Outcome {
@@ -143,12 +148,7 @@ pub(crate) async fn wait_for_turn(
         quorum_seen = Instant::now();
         let members = wire.iter().zip(probed.iter().map(Result::is_ok));
         let verdict = if has_witness {
-            Box::pin(super::witness::judge_stop(
-                &peers,
-                stored,
-                &mut witness_probed,
-            ))
-            .await
+            Box::pin(judge_with_witness(&peers, stored, &mut witness_probed)).await
         } else {
             judge_stop(
                 members,
@@ -172,6 +172,40 @@ pub(crate) async fn wait_for_turn(
             None => host.report.waiting("for this member's turn".to_owned()),
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Whether the other member can continue without this one. `probed` is the time of the other
+/// member's last successful probe of the witness.
+async fn judge_with_witness(
+    peers: &PeerPorts,
+    stored: &StoredMember,
+    probed: &mut Option<Instant>,
+) -> StopVerdict {
+    let own = stored.member_id.0;
+    let voters: Vec<_> = stored.membership.voters().cloned().collect();
+    let facts = crate::status::gather(peers, &voters).await;
+    let verdict = facts.judge_stop(&[own]);
+    let Some(other) = voters.iter().find(|it| it.id != own) else {
+        return verdict;
+    };
+    // If no report has shown the witness, two voters get the verdict `Impossible`, so wait for the
+    // other member's report.
+    if verdict == StopVerdict::Impossible && facts.metrics_of(other.id).is_none() {
+        return StopVerdict::Waiting(vec![other.name.clone()]);
+    }
+    if verdict != StopVerdict::Safe || probed.is_some_and(|at| at.elapsed() < WITNESS_TIMEOUT) {
+        return verdict;
+    }
+    // The other member's metrics may be a minute old, so have it probe the witness now.
+    let patient = peers.with_timeout(WITNESS_TIMEOUT);
+    match patient.command_witness(other, &WitnessCommand::Probe).await {
+        Ok(_) => {
+            *probed = Some(Instant::now());
+            // The other host may have stopped its member meanwhile.
+            Box::pin(judge_with_witness(peers, stored, probed)).await
+        }
+        Err(_) => StopVerdict::Waiting(vec![format!("the witness, as seen from {}", other.name)]),
     }
 }
 
