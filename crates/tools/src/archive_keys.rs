@@ -146,6 +146,11 @@ impl ReaderKeys {
         let of_host = PkiStore::below(&host_root()).path(names::ARCHIVE_KEY);
         let of_host = std::fs::File::open(&of_host).is_ok().then_some(of_host);
         let default = variable(IDENTITY_VARIABLE, variables).map(PathBuf::from);
+        // A host keeps its key after encryption was turned off, or its introduction rolled back.
+        let has_location = variables
+            .iter()
+            .any(|(name, it)| name == "ETCD_BACKUP_TO" && !it.is_empty());
+        let archives_plaintext = has_location && default.is_none() && identities.is_empty();
         let keyring = match (identities, default.or(of_host)) {
             ([_, ..], _) => {
                 let files = identities
@@ -163,7 +168,7 @@ impl ReaderKeys {
         Ok(Self {
             keyring,
             is_explicit: !identities.is_empty(),
-            allows_unencrypted,
+            allows_unencrypted: allows_unencrypted || archives_plaintext,
         })
     }
 

@@ -279,6 +279,8 @@ fn a_host_that_cannot_take_a_value_keeps_running_and_blocks_no_other() {
     );
     a.etcd("cluster set ETCD_TLS_MIN_VERSION=TLS1.3");
     assert_eq!(setting(&b, "ETCD_TLS_MIN_VERSION"), "TLS1.3");
+    b.etcd("cluster set ETCD_BACKUP_WINDOW=30d");
+    assert!(variable(&b, BACKUP_SETTINGS, "ETCD_BACKUP_WINDOW") == "30d" && !is_archiving(&b));
 
     // A change that the host has not checked, because it was down.
     b.systemctl("stop etcd.service");
@@ -286,8 +288,10 @@ fn a_host_that_cannot_take_a_value_keeps_running_and_blocks_no_other() {
         "ETCD_LISTEN_METRICS_URLS".into(),
         format!("http://127.0.0.1:{}", a.client_port),
     )]);
-    let commit =
-        |state: &mut etcd_pki::PkiState| Ok(state.settings.add(values, ChangeStage::Committed));
+    let other = Variables::from([("ETCD_MAX_TXN_OPS".into(), "200".into())]);
+    let commit = |state: &mut etcd_pki::PkiState| {
+        Ok([values, other].map(|it| state.settings.add(it, ChangeStage::Committed)))
+    };
     a.systemctl("stop etcd-pki.service");
     PkiStore::below(&b.path("")).update(now(), commit).unwrap();
     wait_for("the host's lock", || {
@@ -304,7 +308,10 @@ fn a_host_that_cannot_take_a_value_keeps_running_and_blocks_no_other() {
             .contains("cannot listen")
             .then_some(())
     });
-    assert_eq!(setting(&b, "ETCD_LISTEN_METRICS_URLS"), "");
+    assert_eq!(
+        ["ETCD_LISTEN_METRICS_URLS", "ETCD_MAX_TXN_OPS"].map(|it| setting(&b, it)),
+        ["", "200"]
+    );
 }
 
 #[test]
@@ -328,6 +335,9 @@ fn a_member_that_does_not_start_gets_its_earlier_settings() {
         [""; 2]
     );
     assert_eq!(host.etcdctl("put k v"), "OK\n");
+    host.assign("ETCD_AUDIT_LOG", log.to_str());
+    assert!(!host.run(&set).status.success());
+    assert_eq!(host.etcdctl("put k v"), "OK\n");
     fs::remove_dir(&log).unwrap();
     host.etcd(&set);
     assert!(log.is_file());
@@ -343,6 +353,82 @@ fn a_repair_of_an_overwritten_file_restores_the_clusters_settings() {
     fs::write(host.path(super::host::SETTINGS), fresh).unwrap();
     host.etcd("cluster repair");
     assert_eq!(setting(&host, "ETCD_TLS_MIN_VERSION"), "TLS1.3");
+}
+
+#[test]
+fn a_key_whose_introduction_was_rolled_back_has_no_effect() {
+    let host = Host::new("a");
+    let set = |name: &str| {
+        format!(
+            "cluster set ETCD_BACKUP_TO={}",
+            host.path("srv").join(name).display()
+        )
+    };
+    host.etcd(INIT);
+    host.etcd(&set("first"));
+    let key = etcd_archive::PrivateKey::generate(&[]).public();
+    assert!(
+        !host
+            .run(&format!(
+                "{} ETCD_BACKUP_RECIPIENTS={key}",
+                set("unwritable")
+            ))
+            .status
+            .success()
+    );
+    host.etcd("cluster restore --dry-run --accept-earlier");
+    host.etcd(&set("second"));
+    assert_eq!(
+        variable(&host, BACKUP_SETTINGS, "ETCD_BACKUP_IDENTITY_FILE"),
+        ""
+    );
+}
+
+#[test]
+fn a_host_that_leaves_keeps_no_credentials_of_the_store() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    host.systemctl("stop etcd-pki.service");
+    let values = Variables::from([("AWS_SECRET_ACCESS_KEY".into(), "current".into())]);
+    let commit =
+        |state: &mut etcd_pki::PkiState| Ok(state.settings.add(values, ChangeStage::Committed));
+    PkiStore::below(&host.path(""))
+        .update(now(), commit)
+        .unwrap();
+    let file = "# Text\n#AWS_SECRET_ACCESS_KEY=\"older\"\nAWS_SECRET_ACCESS_KEY=\"current\"\n";
+    fs::write(host.path(BACKUP_SETTINGS), file).unwrap();
+    host.etcd("cluster leave --force");
+    assert_eq!(
+        fs::read_to_string(host.path(BACKUP_SETTINGS)).unwrap(),
+        "# Text\n"
+    );
+}
+
+#[test]
+fn a_member_that_has_lost_its_data_returns_with_the_values_that_it_has_missed() {
+    let [a, _b, c] = &cluster(["a", "b", "c"].map(Host::new));
+    for (hours, is_repair) in [("1h", true), ("2h", false)] {
+        c.power_off();
+        fs::remove_dir_all(c.path("var/lib/etcd/member")).unwrap();
+        a.etcd(&format!(
+            "cluster set ETCD_AUTO_COMPACTION_RETENTION={hours} --restart-now"
+        ));
+        let join = || {
+            format!(
+                "cluster join {} --replace c",
+                token(&a.etcd("cluster invite"))
+            )
+        };
+        c.etcd(&if is_repair {
+            "cluster repair --replace".to_owned()
+        } else {
+            join()
+        });
+        assert_eq!(setting(c, "ETCD_AUTO_COMPACTION_RETENTION"), hours);
+        wait_for("the promotion", || {
+            (super::voters(a) == "a b c").then_some(())
+        });
+    }
 }
 
 #[test]

@@ -364,6 +364,13 @@ impl Steps<'_> {
         let names = of_cluster.iter().copied().chain(key);
         let file = files::read(&host.path(SETTINGS))?.unwrap_or_default();
         let contents = config::edit(&file, &Vec::from_iter(names.map(|name| (name, None))))?;
+        // The edit has kept the store's credentials as comments.
+        let is_credential = |line: &[u8]| {
+            let mut names = of_cluster.iter().filter(|name| !name.starts_with("ETCD_"));
+            names.any(|name| line.starts_with(format!("#{name}=").as_bytes()))
+        };
+        let lines = contents.split_inclusive(|byte| *byte == b'\n');
+        let contents = Vec::from_iter(lines.filter(|line| !is_credential(line)).flatten().copied());
         if contents != file {
             let what = format!("remove the cluster's settings from {SETTINGS}");
             self.change(what, async move {

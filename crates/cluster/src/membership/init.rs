@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::callers;
 use crate::api::{Api, deadline};
 use crate::arguments::Init;
+use crate::backup::ARCHIVER;
 use crate::backup::archive_key;
 use crate::backup::archiving::{Archiving, ArchivingHost};
-use crate::backup::{ARCHIVER, TIMER};
 use crate::cert::enrollment::are_active;
 use crate::data;
 use crate::host::network;
@@ -18,8 +18,9 @@ use crate::host::settings::{
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
 use crate::settings::Scope;
-use crate::settings::apply::{archive_request, is_standby, server_changes};
+use crate::settings::apply::advise_backups;
 use crate::settings::rollout::Rollout;
+use crate::settings::values::{archive_request, is_standby, server_changes};
 use crate::variables::METRICS;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
@@ -218,13 +219,7 @@ impl Plan for InitPlan {
             None => {}
         }
         steps.conclude(async { Ok(host.describe_member(&self.details)) });
-        steps.then(async {
-            if host.backup_location()?.is_none() && !service::is_enabled(TIMER).await? && !is_standby(host)? {
-                host.report.line("Nothing makes backups yet. To archive every change from all members, run:\n\n    \
-                    etcd cluster set ETCD_BACKUP_TO=s3://BUCKET/etcd ETCD_BACKUP_RECIPIENTS=AGE-PUBLIC-KEY\n");
-            }
-            Ok(())
-        });
+        steps.then(advise_backups(host));
         steps.offer_token("join", self.token_uses)
     }
 }

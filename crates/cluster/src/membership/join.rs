@@ -15,7 +15,9 @@ use crate::host::{Host, Outcome};
 use crate::local_status::JOINING;
 use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps};
-use crate::settings::apply::{catch_up as take_settings, keep_own_lines, server_changes};
+use crate::settings::apply::{advise_backups, catch_up as take_settings, keep_own_lines};
+use crate::settings::member::prepare_start;
+use crate::settings::values::server_changes;
 use crate::standby::{self, STANDBY};
 use crate::status::gather;
 use crate::variables::METRICS;
@@ -248,6 +250,7 @@ impl Plan for JoinPlan {
                 true,
             )?;
         }
+        steps.then(prepare_start(host));
         steps.await_turn_if_outdated();
         steps.start_member();
         if self.is_standby {
@@ -272,6 +275,7 @@ impl Plan for JoinPlan {
             )));
         }
         steps.conclude(async { Ok(host.describe_member(details)) });
+        steps.then(advise_backups(host));
         steps.then(warn_of_two_voters(host, config));
         Ok(())
     }

@@ -15,6 +15,7 @@ use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps, execute};
+use crate::settings::member::prepare_start;
 use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_config::Config;
 use etcd_member::node::{RepairKind, RepairRequest, diagnose, others_can_repair};
@@ -164,6 +165,7 @@ impl Plan for DataRepair {
         let (member_dir, replace) = (&self.member_dir, self.replace);
         steps.await_turn();
         steps.stop_member();
+        steps.then(prepare_start(steps.host));
         let step = if replace {
             "have the next start set the data aside, and rejoin under a new ID"
         } else {

@@ -17,7 +17,7 @@ use crate::host::service::{self, AGENT, MEMBER};
 use crate::host::settings::{Changes, peer_url, url_list};
 use crate::host::{Host, Outcome};
 use crate::plan::Steps;
-use crate::settings::apply::server_changes;
+use crate::settings::values::server_changes;
 use crate::variables::METRICS;
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;

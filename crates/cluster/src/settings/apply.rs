@@ -1,21 +1,19 @@
-//! Writes the cluster's settings to this host's files, and restarts the services that need them.
-//! The caller holds the host's lock.
+//! Applies the cluster's settings to this host's member and archiver. The caller holds the host's
+//! lock.
 
 use std::time::Duration;
 
-use super::inspect::check_member;
-use super::journal::{JOURNAL, Line, Lines, Written, trials};
-use super::task::Progress;
+use super::journal::{Lines, Written, trials};
+use super::lines::{Progress, checked_values, lacking, record};
+use super::member;
+use super::values::{archive_request, is_standby};
 use crate::backup::archiving::{Archiving, ArchivingHost};
-use crate::backup::{ARCHIVER, ArchiveRequest, SETTINGS, TIMER};
+use crate::backup::{ARCHIVER, SETTINGS, TIMER};
 use crate::host::service::{self, MEMBER};
-use crate::host::settings::Changes;
 use crate::host::{Host, Outcome};
+use crate::local_status::{self, JOINING};
 use crate::plan::execute;
-use crate::stop_check::await_turn;
-use crate::variables::{self, is_of_archive};
-use crate::{api, data, local_status, package, standby};
-use etcd_config::Config;
+use crate::variables::is_of_archive;
 use etcd_pki::{ChangeStage, Variables, files, now};
 use etcd_tools::backup::LOCATION_VARIABLE;
 
@@ -27,19 +25,9 @@ pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> O
         return Ok(Progress::Deferred(reason.to_string()));
     }
     let (changes, own) = (host.enrolled()?.settings, host.own_variables()?);
-    let mut written: Written = host.read_journal(JOURNAL)?.unwrap_or_default();
-    let mut backups = written.lacks(&changes, trial, &own);
-    for (name, line) in backups.iter_mut().filter(|(_, line)| !line.is_undo) {
-        line.value = host.localized(name, &line.value)?;
-    }
-    let is_of_server = |name: &str| variables::of_server().any(|it| it.0 == name);
-    let mut server = Lines::from_iter(backups.extract_if(.., |name, _| is_of_server(name)));
-    // A change of the member must not depend on the archive's store, or the reverse.
-    if let Some(trial) = trial.and_then(|id| changes.get(id)) {
-        for (lines, kind) in [(&mut server, true), (&mut backups, false)] {
-            lines.retain(|_, _| trial.values.keys().any(|name| is_of_server(name) == kind));
-        }
-    }
+    let (mut written, [mut server, backups]) = lacking(host, &changes, trial, &own)?;
+    let tried = trial.and_then(|id| changes.get(id));
+    let is_first = is_first && tried.is_some_and(|it| it.values.contains_key(LOCATION_VARIABLE));
     let conclude = |trials: Vec<String>, outcome: Outcome<Progress>| {
         if let Err(error) = &outcome {
             let stage = ChangeStage::RolledBack(error.to_string());
@@ -52,7 +40,12 @@ pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> O
         outcome
     };
     let (of_server, of_backups) = (trials(&changes, &server), trials(&changes, &backups));
-    let member = configure_member(host, &mut written, &server, &own, trial.is_some());
+    let is_trial = trial.is_some() || !of_server.is_empty();
+    let mut refusal = Ok(());
+    if !is_trial && !server.is_empty() {
+        refusal = member::drop_refused(host, &mut server, &own).await;
+    }
+    let member = member::configure(host, &mut written, &server, &own, is_trial);
     let member = conclude(of_server, Box::pin(member).await);
     if trial.is_some() && !matches!(member, Ok(Progress::Done)) {
         return member;
@@ -65,6 +58,7 @@ pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> O
         (trial.is_some(), is_first),
     );
     let archiver = conclude(of_backups, Box::pin(archiver).await);
+    refusal?;
     // A command repeats its request when a restart has cut the connection.
     Ok(
         match (
@@ -79,129 +73,6 @@ pub(crate) async fn apply(host: &Host, trial: Option<&str>, is_first: bool) -> O
             (_, progress, None) => progress,
         },
     )
-}
-
-fn record(host: &Host, written: &mut Written, lines: &Lines, is_unfinished: bool) -> Outcome {
-    written.record(lines, is_unfinished);
-    host.write_journal(JOURNAL, written)
-}
-
-fn checked_values(host: &Host, lines: &Lines, own: &Variables) -> Outcome<Variables> {
-    let value = |(name, line): (&String, &Line)| (name.clone(), line.value.clone());
-    let received = lines.iter().filter(|(_, line)| !line.is_undo);
-    host.check_values(&received.map(value).collect(), own)?;
-    Ok(lines.iter().map(value).collect())
-}
-
-/// The variables of the server among `values`.
-pub(crate) fn server_changes(values: &Variables) -> Changes {
-    let known = variables::of_server();
-    Vec::from_iter(known.filter_map(|(name, _)| Some((name, values.get(name)?.clone()))))
-}
-
-/// Whether the member needs a restart to get from one configuration to another, for these
-/// variables.
-pub(super) fn differ(before: &Config, after: &Config, values: &Variables) -> bool {
-    let mut options = variables::of_server().filter(|it| values.contains_key(it.0));
-    options.any(|(_, it)| before.settings.get(it.name).value != after.settings.get(it.name).value)
-}
-
-async fn configure_member(
-    host: &Host,
-    written: &mut Written,
-    lines: &Lines,
-    own: &Variables,
-    is_asked: bool,
-) -> Outcome<Progress> {
-    if lines.is_empty() {
-        return Ok(Progress::Done);
-    }
-    written.check_untried(lines)?;
-    let values = checked_values(host, lines, own)?;
-    let (changes, config) = (server_changes(&values), host.service_config()?.config);
-    // A host that was down has not checked the values yet.
-    let planned = if lines.values().all(|line| line.is_undo) {
-        host.edit_settings(&changes)?.config
-    } else {
-        check_member(host, &values, &config).await?
-    };
-    let running = package::running_config(host).await;
-    let is_resumed = lines.values().any(|line| line.is_resumed);
-    let is_outdated = is_resumed || differ(running.as_ref().unwrap_or(&config), &planned, &values);
-    let (was_started, was_ready) = (
-        service::is_started(MEMBER).await?,
-        service::is_ready(MEMBER).await?,
-    );
-    let starting = Progress::Deferred("the member is starting".to_owned());
-    if is_outdated && was_started {
-        // Only a member that was ready shows whether new values work.
-        if is_asked && !was_ready && !service::is_failing(MEMBER).await? {
-            return Ok(starting);
-        }
-        Box::pin(await_turn(host)).await?;
-    }
-    let mut unchanged = written.clone();
-    record(host, written, lines, true)?;
-    host.configure(&changes, false).await?;
-    if is_outdated && was_ready {
-        if let Err(error) = restart(host).await {
-            let earlier =
-                Vec::from_iter(changes.iter().map(|(name, _)| (*name, own[*name].clone())));
-            host.configure(&earlier, false).await?;
-            let outcome = match restart(host).await {
-                Ok(()) => format!("{error}\nThe member runs with its earlier settings"),
-                Err(cause) => format!("{error}\nThe rollback failed too: {cause}"),
-            };
-            unchanged.record_failure(lines, outcome.clone());
-            *written = unchanged;
-            host.write_journal(JOURNAL, written)?;
-            return Err(outcome.into());
-        }
-    } else if is_outdated && (was_started || is_resumed) {
-        // It may lack a quorum, so nothing waits for it unless a command does.
-        host.stop(MEMBER).await?;
-        host.resume_member().await?;
-        if is_asked {
-            host.wait_for(MEMBER).await?;
-        }
-    } else if is_outdated && service::is_started(MEMBER).await? {
-        // It has started meanwhile, perhaps with the earlier lines.
-        return Ok(starting);
-    }
-    record(host, written, lines, false).map(|()| Progress::Done)
-}
-
-async fn restart(host: &Host) -> Outcome {
-    host.stop(MEMBER).await?;
-    host.resume_member().await?;
-    host.wait_for(MEMBER).await?;
-    let url = host.store.state()?.own()?.details.client_url.clone();
-    let connected = Box::pin(api::connect(&host.store, &url)).await;
-    connected.map_err(|error| format!("clients cannot connect to {url}: {error}"))?;
-    Ok(())
-}
-
-pub(crate) fn is_standby(host: &Host) -> Outcome<bool> {
-    let config = host.service_config()?.config;
-    standby::is_standby(host, &config, data::stored(&config)?.as_ref())
-}
-
-/// The archive that a host has with these values, if any. `own` are its present ones.
-pub(crate) fn archive_request(
-    values: &Variables,
-    own: &Variables,
-    is_first: bool,
-) -> Option<ArchiveRequest> {
-    let value = |name: &str| values.get(name).or(own.get(name)).cloned();
-    let known = variables::of_backups().filter(|name| values.contains_key(*name));
-    // A key that the operator has removed is not added again with another change.
-    let names = known.chain([etcd_tools::archive_keys::IDENTITY_VARIABLE]);
-    Some(ArchiveRequest {
-        location: value(LOCATION_VARIABLE).filter(|it| !it.is_empty())?,
-        is_named_here: is_first && values.contains_key(LOCATION_VARIABLE),
-        allows_unencrypted: value(etcd_tools::backup::UNENCRYPTED_VARIABLE)? == "true",
-        lines: Vec::from_iter(names.filter_map(|name| Some((name, value(name)?)))),
-    })
 }
 
 async fn configure_backups(
@@ -282,13 +153,15 @@ async fn configure_backups(
 /// all that concern the archive, and otherwise none of them.
 pub(crate) fn keep_own_lines(host: &Host, has_own_archive: bool) -> Outcome {
     let (state, own) = (host.store.state()?, host.own_variables()?);
-    let mut written: Written = host.read_journal(JOURNAL)?.unwrap_or_default();
-    let mut lines = written.lacks(&state.settings, None, &own);
+    let (mut written, [mut lines, backups]) = lacking(host, &state.settings, None, &own)?;
+    lines.extend(backups);
+    // A host that has been a member all along has the cluster's earlier values.
+    let is_new = host.read_journal::<serde_json::Value>(JOINING)?.is_some();
     lines.retain(|name, _| {
         if is_of_archive(name) {
             has_own_archive
         } else {
-            !own[name].is_empty()
+            is_new && !own[name].is_empty()
         }
     });
     record(host, &mut written, &lines, false)
@@ -304,7 +177,8 @@ pub(crate) async fn continue_backups(host: &Host) -> Outcome {
     let location = &own[LOCATION_VARIABLE];
     if !location.is_empty() && cluster.get(LOCATION_VARIABLE) != Some(location) {
         let mut values = Variables::from([(LOCATION_VARIABLE.to_owned(), location.clone())]);
-        host.complete_archive(&mut values, &[].into(), Vec::new())?;
+        host.complete_archive(&mut values, &[].into(), Vec::new())
+            .await?;
         host.store.update(now(), |state| {
             Ok(state.settings.add(values, ChangeStage::Committed))
         })?;
@@ -313,11 +187,18 @@ pub(crate) async fn continue_backups(host: &Host) -> Outcome {
     if let Err(error) = catch_up(host).await {
         host.report.note(error.to_string());
     }
-    if host.backup_location()?.is_none() && !service::is_enabled(TIMER).await? {
-        host.report
-            .note("NOTHING MAKES BACKUPS: run etcd cluster set ETCD_BACKUP_TO=LOCATION");
-    }
+    advise_backups(host).await?;
     host.compare_encryption().await
+}
+
+/// Names the command that enables backups, if this host makes none.
+pub(crate) async fn advise_backups(host: &Host) -> Outcome {
+    if host.backup_location()?.is_none() && !service::is_enabled(TIMER).await? && !is_standby(host)?
+    {
+        host.report.line("This host makes no backups. To archive every change from all members, run:\n\n    \
+            etcd cluster set ETCD_BACKUP_TO=s3://BUCKET/etcd ETCD_BACKUP_RECIPIENTS=AGE-PUBLIC-KEY\n");
+    }
+    Ok(())
 }
 
 /// Applies the committed changes at the end of another command.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::backup::{SETTINGS, store_prefix};
+use crate::backup::{SETTINGS, TEMPORARY, store_prefix};
 use crate::host::{Host, Outcome};
 use crate::variables::{GOOGLE_KEY, GOOGLE_KEY_FILE, STORE};
 use etcd_pki::{Error, Variables};
@@ -12,7 +12,7 @@ use etcd_tools::backup::{LOCATION_VARIABLE, UNENCRYPTED_VARIABLE};
 
 impl Host {
     /// Does nothing unless `values` name a location. `recovery_keys` are those on the command line.
-    pub(super) fn complete_archive(
+    pub(super) async fn complete_archive(
         &self,
         values: &mut Variables,
         recovery_keys: &BTreeSet<String>,
@@ -26,6 +26,12 @@ impl Host {
             return Ok(());
         };
         let (mut own, is_new) = (self.own_variables()?, !self.archives_to(&location)?);
+        // An earlier session's token does not belong to a new key.
+        if environment.iter().any(|(name, _)| {
+            name.contains("_KEY") || name.ends_with("_SECRET") || name == GOOGLE_KEY_FILE
+        }) {
+            own.extend(TEMPORARY.map(|name| (name.to_owned(), String::new())));
+        }
         own.extend(environment);
         let prefix = store_prefix(&location);
         let credentials = STORE.iter().filter(|name| {
@@ -47,6 +53,9 @@ impl Host {
 
         let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
         let active = registry.active_archive_key().map(|(_, it)| it);
+        // The key stays active after encryption was turned off, or its introduction rolled back.
+        let is_in_use =
+            active.is_some() && (self.uses_cluster_key()? || self.is_encryption_required().await?);
         let (mut identity, recipients) = (
             own[IDENTITY_VARIABLE].clone(),
             own[RECIPIENTS_VARIABLE].clone(),
@@ -64,10 +73,10 @@ impl Host {
                  omit the recovery keys"
             )
             .into());
-        } else if active.is_some_and(|it| it.recovery_keys != *recovery_keys) {
+        } else if is_in_use && active.is_some_and(|it| it.recovery_keys != *recovery_keys) {
             return Err("the archive has other recovery keys: replace them with etcd cluster rotate-backup-key".into());
         }
-        if !is_manual && (!recovery_keys.is_empty() || is_new && active.is_some()) {
+        if !is_manual && (!recovery_keys.is_empty() || is_new && is_in_use) {
             identity = self.cluster_key_path();
         }
         let allows_unencrypted = if is_new {

@@ -4,7 +4,7 @@
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::inspect::{HostSettings, inspect};
+use super::inspect::{HostSettings, Scope, inspect};
 use super::task::{SettingsTask, ask};
 use crate::data;
 use crate::host::network::{authority_of, reach};
@@ -14,14 +14,6 @@ use crate::variables::canonical;
 use etcd_base::secrets::without_secrets;
 use etcd_core::membership::Member;
 use etcd_pki::{Error, HostDetails, Variables, synchronize};
-
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Scope {
-    Cluster,
-    ThisHost,
-    /// This host, whose member is about to be replaced with that of a new cluster.
-    NewCluster,
-}
 
 /// What the members' hosts have responded.
 #[derive(Default)]

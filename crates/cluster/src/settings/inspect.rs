@@ -3,8 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{archive_request, differ, is_standby, server_changes};
-use super::comparison::Scope;
+use super::values::{archive_request, differ, is_standby, server_changes};
 use crate::api::{self, deadline};
 use crate::backup::ARCHIVER;
 use crate::backup::archiving::{Archiving, ArchivingHost};
@@ -35,6 +34,14 @@ const MINIMUMS: [(&str, u64); 5] = [
 ];
 /// The room that a new quota must leave for writes.
 const HEADROOM_BYTES: u64 = 1 << 20;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Scope {
+    Cluster,
+    ThisHost,
+    /// This host, whose member is about to be replaced with that of a new cluster.
+    NewCluster,
+}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HostSettings {
@@ -68,7 +75,9 @@ pub(crate) async fn inspect(
     let running = package::running_config(host).await;
     let planned = check_member(host, &values, &config).await?;
     let restarts = host.is_configured(&config)
-        && differ(running.as_ref().unwrap_or(&config), &planned, &values);
+        && values
+            .keys()
+            .any(|name| differ(running.as_ref().unwrap_or(&config), &planned, name));
     let mut changes_archive = false;
     if variables::of_backups().any(|name| values.contains_key(name))
         && let Some(request) = archive_request(&values, &own, scope.is_some())
@@ -187,7 +196,9 @@ pub(super) async fn check_member(
 
 async fn database_bytes(host: &Host, config: &Config) -> Outcome<u64> {
     if !service::is_ready(service::MEMBER).await? {
-        return Ok(store::peek(&RealDisk, &config.member.member_dir())?.content_bytes);
+        // A member without readable data gets it from the others.
+        let peeked = store::peek(&RealDisk, &config.member.member_dir());
+        return Ok(peeked.map_or(0, |it| it.content_bytes));
     }
     let url = host.store.state()?.own()?.details.client_url.clone();
     let client = Box::pin(api::connect(&host.store, &url)).await?;

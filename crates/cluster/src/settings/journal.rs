@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use etcd_pki::{ChangeStage, SettingChanges, Variables};
 
-pub(super) const JOURNAL: &str = "settings";
-
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Written {
     variables: BTreeMap<String, Entry>,
@@ -29,6 +27,7 @@ struct Entry {
 }
 
 /// A line to write.
+#[derive(Clone)]
 pub(super) struct Line {
     pub(super) value: String,
     /// Whether the value is the host's own earlier one, and not the cluster's.
@@ -36,6 +35,13 @@ pub(super) struct Line {
     /// Whether an earlier attempt to write it has not finished.
     pub(super) is_resumed: bool,
     entry: Entry,
+}
+
+impl Line {
+    /// The ID of the change that it comes from or returns to.
+    pub(super) fn change(&self) -> Option<String> {
+        self.entry.change.clone()
+    }
 }
 
 pub(super) type Lines = BTreeMap<String, Line>;
@@ -51,7 +57,7 @@ pub(super) fn trials(changes: &SettingChanges, lines: &Lines) -> Vec<String> {
 }
 
 fn sources(lines: &Lines) -> Vec<Option<String>> {
-    Vec::from_iter(lines.values().map(|line| line.entry.change.clone()))
+    Vec::from_iter(lines.values().map(Line::change))
 }
 
 impl Written {

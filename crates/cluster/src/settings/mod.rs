@@ -6,10 +6,13 @@ mod archive;
 mod comparison;
 pub(crate) mod inspect;
 mod journal;
+mod lines;
+pub(crate) mod member;
 #[cfg(test)]
 mod model_tests;
 pub(crate) mod rollout;
 pub(crate) mod task;
-mod values;
+pub(crate) mod values;
 
-pub(crate) use comparison::{Scope, Survey, show};
+pub(crate) use comparison::{Survey, show};
+pub(crate) use inspect::Scope;

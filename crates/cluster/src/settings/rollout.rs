@@ -7,10 +7,12 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::apply::{apply, is_standby};
-use super::comparison::{Response, Scope, Survey};
-use super::inspect::ANSIBLE_FILE;
-use super::task::{Progress, SettingsTask, ask, patience};
+use super::apply::apply;
+use super::comparison::{Response, Survey};
+use super::inspect::{ANSIBLE_FILE, Scope};
+use super::lines::Progress;
+use super::task::{SettingsTask, ask, patience};
+use super::values::is_standby;
 use crate::api::Api;
 use crate::arguments::metrics_url;
 use crate::backup::archive_key::recovery_keys;
@@ -33,7 +35,7 @@ pub(crate) struct Rollout {
     pub(crate) survey: Survey,
     /// Whether the cluster has other values so far.
     is_new: bool,
-    /// The recovery keys, if the cluster gets its first archive key.
+    /// The recovery keys, if the cluster gets a new archive key.
     new_archive_key: Option<BTreeSet<String>>,
     /// Whether this command must make the members refuse archivers that do not encrypt.
     requires_encryption: bool,
@@ -109,7 +111,8 @@ impl Rollout {
         let environment = values
             .get(LOCATION_VARIABLE)
             .and_then(|it| store_variables(it));
-        host.complete_archive(&mut values, &recovery_keys, environment.unwrap_or_default())?;
+        host.complete_archive(&mut values, &recovery_keys, environment.unwrap_or_default())
+            .await?;
         for (name, value) in &mut values {
             *value = host.generalized(name, value)?;
         }
@@ -139,7 +142,11 @@ impl Rollout {
         }
         let committed = host.store.load()?.map(|it| it.settings.committed());
         let committed = committed.unwrap_or_default();
-        let needs_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
+        let registry = host.store.registry()?.unwrap_or_default();
+        let active = registry
+            .active_archive_key()
+            .map(|(_, it)| &it.recovery_keys);
+        let needs_key = !recovery_keys.is_empty() && active != Some(&recovery_keys);
         if needs_key && survey.hosts.len() + survey.absent.len() > 1 {
             host.require_all_members().await?;
         }
@@ -329,7 +336,7 @@ async fn apply_on(
     trial: Option<&String>,
     is_undo: bool,
 ) -> Outcome {
-    let (began, mut limit) = (Instant::now(), host.timeout());
+    let (began, mut reached) = (Instant::now(), Instant::now());
     loop {
         let progress = match &target.remote {
             None => {
@@ -353,8 +360,9 @@ async fn apply_on(
                 };
                 match synchronized {
                     Ok(_) => {
-                        limit = patience(host);
-                        ask(host, (id, details), task).await
+                        let progress = ask(host, (id, details), task).await;
+                        reached = Instant::now();
+                        progress
                     }
                     Err(error) => Err(error),
                 }
@@ -368,7 +376,7 @@ async fn apply_on(
             Ok(Progress::RolledBack(reason)) => return Err(reason.into()),
             Err(error) => return Err(error.into()),
         };
-        if began.elapsed() >= limit {
+        if began.elapsed() >= patience(host) || reached.elapsed() >= 2 * host.timeout() {
             return Err(reason.into());
         }
         tokio::time::sleep(POLL).await;

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::apply::apply;
 use super::inspect::inspect;
+use super::lines::Progress;
 use crate::host::{Host, Outcome};
 use etcd_pki::{Error, HostDetails, PkiStore, SettingChanges, Variables, ask_about_settings};
 
@@ -34,17 +35,6 @@ pub(super) struct SettingsTask {
     /// The command's options.
     pub(super) timeout: Option<Duration>,
     pub(super) restarts_now: bool,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(crate) enum Progress {
-    Done,
-    /// Done, except for the archive, which a standby does not take.
-    UntilPromoted,
-    /// The host cannot apply the changes yet, for this reason.
-    Deferred(String),
-    /// The trial has been rolled back for this reason, and the host has undone it.
-    RolledBack(String),
 }
 
 /// Gives a task to another host, by its ID.

@@ -2,12 +2,15 @@
 
 use std::path::Path;
 
-use crate::arguments;
+use crate::backup::ArchiveRequest;
+use crate::host::settings::Changes;
 use crate::host::{Host, Outcome};
 use crate::variables::{
     COMPRESS, GOOGLE_KEY_FILE, METRICS, OWN_ADDRESS, RETENTION, at_address, of_backups, of_server,
 };
+use crate::{arguments, data, standby};
 use etcd_archive::storage::is_bucket;
+use etcd_config::Config;
 use etcd_pki::{Variables, names};
 use etcd_platform::net::url;
 use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE};
@@ -150,4 +153,39 @@ impl Host {
         }
         Err(format!("{name} cannot be {value:?}: it must be {expected}").into())
     }
+}
+
+/// The variables of the server among `values`.
+pub(crate) fn server_changes(values: &Variables) -> Changes {
+    let known = of_server();
+    Vec::from_iter(known.filter_map(|(name, _)| Some((name, values.get(name)?.clone()))))
+}
+
+/// Whether two configurations have different values of a variable.
+pub(super) fn differ(one: &Config, other: &Config, name: &str) -> bool {
+    let mut options = of_server().filter(|it| it.0 == name);
+    options.any(|(_, it)| one.settings.get(it.name).value != other.settings.get(it.name).value)
+}
+
+pub(crate) fn is_standby(host: &Host) -> Outcome<bool> {
+    let config = host.service_config()?.config;
+    standby::is_standby(host, &config, data::stored(&config)?.as_ref())
+}
+
+/// The archive that a host has with these values, if any. `own` are its present ones.
+pub(crate) fn archive_request(
+    values: &Variables,
+    own: &Variables,
+    is_first: bool,
+) -> Option<ArchiveRequest> {
+    let value = |name: &str| values.get(name).or(own.get(name)).cloned();
+    let known = of_backups().filter(|name| values.contains_key(*name));
+    // A key that the operator has removed is not added again with another change.
+    let names = known.chain([IDENTITY_VARIABLE]);
+    Some(ArchiveRequest {
+        location: value(LOCATION_VARIABLE).filter(|it| !it.is_empty())?,
+        is_named_here: is_first && values.contains_key(LOCATION_VARIABLE),
+        allows_unencrypted: value(UNENCRYPTED_VARIABLE)? == "true",
+        lines: Vec::from_iter(names.filter_map(|name| Some((name, value(name)?)))),
+    })
 }

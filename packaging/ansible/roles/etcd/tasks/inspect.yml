@@ -28,7 +28,8 @@
     _etcd_host: >-
       {{ _etcd_inspection.stdout | from_json | combine({'host': inventory_hostname, 'group': _etcd_group, 'name': etcd_name,
          'address': etcd_address | lower, 'replaces': _etcd_replace[inventory_hostname] | default('') | string, 'options': {},
-         'has_applications': etcd_applications is defined, 'grants': _etcd_grants, 'copies': _etcd_copies}) }}
+         'has_applications': etcd_applications is defined, 'grants': _etcd_grants, 'copies': _etcd_copies,
+         'backup': _etcd_backup | to_json(sort_keys=true) | hash('sha256')}) }}
 
 - name: Require every host
   ansible.builtin.import_tasks: require.yml
