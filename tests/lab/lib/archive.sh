@@ -51,6 +51,15 @@ assert_archiver_runs_installed() {
         [ $program -ef /usr/bin/etcdctl ] || [ $program -ef /usr/bin/etcdutl ]' || fail "m$1 does not archive with its installed program"
 }
 
+# assert_archive_is LOCATION NUMBER…: these hosts archive there.
+assert_archive_is() {
+    local number
+    for number in "${@:2}"; do
+        until_in "m$number" 'systemctl is-active -q etcd-backup' 60 || fail "the archiver of m$number is $(state "$number" ActiveState etcd-backup)"
+        run "m$number" grep -qzxF "ETCD_BACKUP_TO=$1" "/proc/$(state "$number" MainPID etcd-backup)/environ" || fail "m$number does not archive to $1"
+    done
+}
+
 # assert_archives KEY: a new key gets into the archive.
 assert_archives() {
     # An earlier key would be in the first snapshot, not in the log.

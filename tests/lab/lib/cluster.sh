@@ -96,6 +96,30 @@ assert_no_warnings() {
     done
 }
 
+# set_on NUMBER NAME=VALUE…: with the store's credentials in the environment.
+set_on() {
+    local began=$EPOCHREALTIME
+    quietly "m$1" "$store_variables etcd cluster set ${*:2}" 400
+    note "set ${*:2} on m$1: $(ms_since "$began") ms"
+}
+
+# assert_agree NUMBER…: the first of these hosts shows that exactly they agree. The output is in $work/guide.log.
+assert_agree() {
+    local names
+    names=$(printf 'm%s\n' "$@" | sort | xargs)
+    follow "m$1" "cluster settings shown"
+    grep -qxF "These hosts agree: ${names// /, }." "$work/guide.log" || fail "the hosts do not agree: $(<"$work/guide.log")"
+}
+
+# assert_runs_with NAME=VALUE NUMBER…: the variable is in each member's environment, and once in its file.
+assert_runs_with() {
+    local number
+    for number in "${@:2}"; do
+        assert_eq "$(run "m$number" cat "/proc/$(state "$number" MainPID)/environ" | tr '\0' '\n' | sed -n "/^${1%%=*}=/p")" "$1" "the member on m$number"
+        assert_eq "$(run "m$number" sed -n "s/\"//g; /^${1%%=*}=/p" /etc/etcd/config/etcd.conf)" "$1" "etcd.conf on m$number"
+    done
+}
+
 # start_load SETTINGS [PAUSE]: a client on m1 writes new keys, and records those that were acknowledged.
 start_load() {
     sh_in m1 "rm -f /var/tmp/stop; while [ ! -e /var/tmp/stop ]; do $1; key=/web/\$EPOCHREALTIME

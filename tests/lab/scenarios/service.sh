@@ -5,7 +5,7 @@ scenario_verify() {
     install_packages
     local unit
     quietly m1 'systemd-analyze verify --man=no etcd.service etcd.socket etcd-backup{,-boot,-now}.service etcd-backup.timer etcd-archive-verify.{service,timer} \
-        etcd-pki.service etcd@x.service'
+        etcd-pki.service etcd-settings.socket etcd-settings@x.service etcd@x.service'
     ! grep etcd "$work/output" || fail "systemd-analyze verify complains"
     quietly m1 'journalctl -q -b'
     ! grep -E 'etcd.*(Unknown|ignoring|obsolete)' "$work/output" || fail "systemd complains"
