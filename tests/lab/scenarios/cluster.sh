@@ -14,6 +14,7 @@ scenario_life_cycle() {
     together "cluster join" "$token" 2 3
     assert_voters "m1 m2 m3"
     assert_no_warnings 1 2 3
+    assert_runs_with ETCD_AUTO_COMPACTION_RETENTION=8h 1 2 3
     follow m1 "cluster use"
     stop_load
     assert_eq "$(sh_in m1 "$as_web; etcdctl put /other x 2>&1 | tail -n 1")" "Error: etcdserver: permission denied" \
@@ -71,8 +72,10 @@ scenario_production() {
     start_store
     local store="export AWS_ACCESS_KEY_ID=KEY-ID AWS_SECRET_ACCESS_KEY=SECRET-KEY AWS_REGION=r AWS_ALLOW_HTTP=true" at command number
     store+=" AWS_ENDPOINT_URL=http://$network.1:9000"
-    follow m1 "cluster init with options" "1i $store"
+    follow m1 "cluster init with options" "1i $store"$'\n'"s/age1.../$(recovery_key recovery.key)/"
     together "cluster join" "$(with_token)" 2 3
+    assert_archive_is s3://bucket/etcd 1 2 3
+    assert_agree 1 2 3
     follow m1 "cluster use"
     sh_in m1 "exec 3<>/dev/tcp/$network.13/2381; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
         grep -q 'application_certificate.*web' <&3" 60 || fail "m3 does not export the application's certificate"
@@ -82,17 +85,17 @@ scenario_production() {
     stop_load 0
     at=$(make_mistake)
     follow m1 "cluster restore check" "$at"
-    together "cluster restore prepare" "s|^etcd|$store; etcd|; s|--prepare|& --from s3://bucket/etcd|" 2 3
+    together "cluster restore prepare" "" 2 3
     follow m1 "cluster restore command" "$at"
     command=$(sed -n 's/^    \(etcd cluster .*\)/\1/p' "$work/guide.log")
     [[ -n $command ]] || fail "no command for the other hosts: $(cat "$work/guide.log")"
-    for number in 2 3; do quietly m$number "$store; $command"; done
+    for number in 2 3; do quietly m$number "$command"; done
     all_active
     assert_value a 1
     assert_nothing_lost
     assert_voters "m1 m2 m3"
     assert_no_warnings 1 2 3
-    until_in m1 'systemctl is-active -q etcd-backup' || fail "the archiver does not run"
+    assert_archive_is s3://bucket/etcd 1 2 3
     # grep exits with 1 if nothing matches, and with 2 after an error.
     local status=0
     grep -rl 'PRIVATE KEY' "$work/store/bucket" || status=$?

@@ -32,7 +32,7 @@ assert_no_plaintext() {
     done
 }
 
-# Two archivers, a rotation, a point-in-time recovery, and the loss of all hosts.
+# Three archivers, a rotation, a point-in-time recovery, and the loss of all hosts.
 scenario_encrypted_archive() {
     boot_all
     start_store
@@ -41,10 +41,13 @@ scenario_encrypted_archive() {
     local old new token at command number key
     old=$(recovery_key old.key)
     new=$(recovery_key new.key)
-    follow m1 "encrypted init" "1i $store"$'\n'"s/age1.../$old/"
+    follow m1 "cluster init"
     token=$(with_token)
-    follow m2 "cluster join" "$token; s|\$| --backup-to s3://bucket/etcd|; 1i $store"
+    # One host is a member before the archive begins, and one joins later. Neither is given the store's credentials.
+    follow m2 "cluster join" "$token"
+    follow m1 "encrypted init" "1i $store"$'\n'"s/age1.../$old/"
     follow m3 "cluster join" "$token"
+    assert_archive_is s3://bucket/etcd 1 2 3
     for number in 1 2 3; do
         run m$number test -s /etc/etcd/pki/cluster/archive.key
         ! run m$number runuser -u etcd -- cat /etc/etcd/pki/cluster/archive.key &>/dev/null || fail "the server can read the archive key"
@@ -58,36 +61,36 @@ scenario_encrypted_archive() {
 
     follow m3 "rotate backup key" "s/age1.../$new/"
     key=$(run m3 sed -n 's/.*"id": "\(.*\)".*/\1/p' /etc/etcd/pki/cluster/registry.json | tail -n 1)
-    for number in 1 2; do
+    for number in 1 2 3; do
         until_in m$number "journalctl -u etcd-backup | grep -q 'saved .*-k$key'" 60 || fail "m$number saves no snapshot with key $key"
     done
     has_key_warning || fail "doctor does not warn about the recovery key"
     stall_store
     put queued $marker
     until_in m1 'ls /var/lib/etcd-backup/queue/*/*.age' 60 || fail "nothing is queued"
-    assert_no_plaintext 1 2
+    assert_no_plaintext 1 2 3
     resume_store
     assert_archived queued
     copy_key m3 new.key
     follow m3 "verify recovery key" "1i $store; cd /root"
     assert_sample "verify recovery key"
-    for number in 1 2; do run m$number systemctl restart etcd-backup; done
+    for number in 1 2 3; do run m$number systemctl restart etcd-backup; done
     until_in m1 '! etcdctl doctor -w json | grep -q backup-key-unverified' 60 || fail "doctor still warns"
 
     at=$(make_mistake)
     follow m1 "cluster restore check" "$at"
     assert_sample "cluster restore check"
-    together "cluster restore prepare" "s|^etcd|$store; etcd|; s|--prepare|& --from s3://bucket/etcd|" 2 3
+    together "cluster restore prepare" "" 2 3
     cp "$work/output.2" "$work/guide.log"
     assert_sample "cluster restore prepare"
     follow m1 "cluster restore command" "$at"
     assert_sample "cluster restore command"
     command=$(sed -n 's/^    \(etcd cluster .*\)/\1/p' "$work/guide.log")
-    for number in 2 3; do quietly m$number "$store; $command"; done
+    for number in 2 3; do quietly m$number "$command"; done
     all_active
     assert_value a 1
     assert_archives last
-    assert_no_plaintext 1 2
+    assert_no_plaintext 1 2 3
 
     for number in 1 2 3; do power_off m$number; done
     new_machine 1
@@ -102,7 +105,7 @@ scenario_encrypted_archive() {
     assert_value queued $marker
     assert_value last 1
     assert_prints m1 'requires encrypted backups' etcdctl snapshot archive /srv/plain --once
-    assert_prints m1 'pass --backup-recipient' etcd cluster init --backup-to /srv/plain
+    assert_prints m1 'add ETCD_BACKUP_RECIPIENTS' etcd cluster set ETCD_BACKUP_TO=/srv/plain
     follow m1 "encrypted init" "1i $store"$'\n'"s/age1.../$new/"
 
     # A change that the archive lacks.

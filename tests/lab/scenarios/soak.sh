@@ -202,7 +202,8 @@ soak_set_up() {
         mkfifo /srv/revisions; echo $network.11 m1 >>/etc/hosts" <"$work/load.test"
     start_store
     for number in 2 3 4; do soak_host $number /former; done
-    follow m2 "encrypted init" "1i $soak_store"$'\n'"s/age1.../$(recovery_key recovery.key) --metrics 2381 --history-retention 2m/"
+    # The former release may lack `etcd cluster set`, and its hosts archive only if they are told to.
+    follow m2 "cluster init with options" "1i $soak_store"$'\n'"s/age1.../$(recovery_key recovery.key)/; s/retention 8h/retention 2m/"
     soak_join 3 "--backup-to s3://bucket/etcd"
     soak_join 4 ""
     soak_start_applications
