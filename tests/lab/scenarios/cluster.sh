@@ -14,7 +14,7 @@ scenario_life_cycle() {
     together "cluster join" "$token" 2 3
     assert_voters "m1 m2 m3"
     assert_no_warnings 1 2 3
-    assert_runs_with ETCD_AUTO_COMPACTION_RETENTION=8h 1 2 3
+    assert_prints m3 'auto-compaction-retention = "8h' etcd config show --unit
     follow m1 "cluster use"
     stop_load
     assert_eq "$(sh_in m1 "$as_web; etcdctl put /other x 2>&1 | tail -n 1")" "Error: etcdserver: permission denied" \
