@@ -62,7 +62,7 @@ scenario_sites() {
     install_kubernetes
     create_cluster
     boot_second_site
-    for number in 1 2 3; do follow m$number "sites limit"; done
+    follow m1 "sites limit"
     quietly m1 "etcd cluster init --san etcd.lab; echo $network.11 m1 >>/etc/hosts"
     follow m1 "kubernetes credentials"
     kubeadm_settings | sh_in m1 'cat /etc/etcd/clients/*/kubeadm.yaml - >/tmp/kubeadm.yaml'
