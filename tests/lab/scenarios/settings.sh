@@ -58,6 +58,9 @@ scenario_settings() {
     follow m5 "patroni credentials"
     assert_eq "$(run m5 grep password: /etc/etcd/clients/patroni/patroni.yml)" "$password" "the password from another member"
 
+    # Only a command that names the location takes credentials from its environment.
+    quietly m2 'AWS_REGION=other etcd cluster set ETCD_BACKUP_WINDOW=30d' 400
+
     # Longer than the leader's lease of 30 s.
     sleep 35
     stop_load
@@ -158,6 +161,7 @@ scenario_settings_socket() {
     assert_runs_with ETCD_MAX_TXN_OPS=200 1 2
     follow m2 "cluster leave"
     assert_eq "$(state 2 ActiveState etcd-settings.socket)" inactive "the socket of a host that has left"
+    assert_no_failed_units 2
 
     quietly m1 'dpkg -r etcd-server'
     assert_socket inactive
