@@ -192,6 +192,10 @@ scenario_ansible_creates() {
     quietly m1 "setpriv --reuid nobody bash -c '${as_web/web/patroni}; etcdctl put /service/a 1'"
     start_load "$as_web" 0.5
     hosts=(4 3 2)
+    # The role and `etcd cluster set` leave each other's variables alone.
+    assert_prints m3 'the Ansible role sets the archive' etcd cluster set ETCD_BACKUP_TO=/srv/other
+    quietly m3 'etcd cluster set ETCD_BACKUP_WINDOW=30d ETCD_MAX_LEARNERS=2' 400
+    assert_agree 2 3 4
     unchanged_by 0 RECAP
     assert_eq "$(changed_hosts)" "" "changes of a second run"
     unchanged_by 0 RECAP --check
