@@ -98,7 +98,10 @@ pub(crate) async fn is_restart_pending(host: &Host, next: &Config) -> Outcome<bo
 
 /// The configuration with which the member runs, if it does and that can be read.
 pub(crate) async fn running_config(host: &Host) -> Option<Config> {
-    MainProcess::of(host, MEMBER).await.ok()??.config(host).ok()
+    let pid = property(MEMBER, "MainPID").await.ok()?.parse().ok()?;
+    Installation::current(&host.root)
+        .config_of_process(pid)
+        .ok()
 }
 
 /// Whether the host has the unit, the process or the data of an etcd other than the packaged
