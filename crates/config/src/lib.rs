@@ -3,8 +3,9 @@
 //!
 //! ```text
 //! command_line ┐
-//! environment  ├─> gather ─> settings (value + origin of every option) ─> resolve (with validate)
-//! ─> Config file (yaml)  ┘ ```
+//! environment  ├─> gather ─> settings (value + origin of every option) ─> resolve (with validate) ─> Config
+//! file (yaml)  ┘
+//! ```
 //!
 //! Precedence is etcd's. Without a file: flag, then `ETCD_*`, then default, which `ETCD_DEFAULT_*`
 //! can replace; a flag and its variable together are fatal. With `--config-file` or

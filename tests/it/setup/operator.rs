@@ -664,7 +664,8 @@ impl Operator {
 
     fn recover(&mut self) {
         self.keep_hosts(1);
-        self.run(0, "cluster recover");
+        let notes = self.run(0, "cluster recover")["notes"].to_string();
+        assert!(!notes.contains("no snapshot"), "{notes}");
         self.check();
         assert_eq!(self.hosts[0].etcd("cluster recover")["changed"], false);
     }

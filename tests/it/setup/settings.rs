@@ -336,7 +336,9 @@ fn a_member_that_does_not_start_gets_its_earlier_settings() {
     );
     assert_eq!(host.etcdctl("put k v"), "OK\n");
     host.assign("ETCD_AUDIT_LOG", log.to_str());
+    host.assign("ETCD_MAX_TXN_OPS", Some("500"));
     assert!(!host.run(&set).status.success());
+    assert_eq!(setting(&host, "ETCD_MAX_TXN_OPS"), "500");
     assert_eq!(host.etcdctl("put k v"), "OK\n");
     fs::remove_dir(&log).unwrap();
     host.etcd(&set);
@@ -378,6 +380,13 @@ fn a_key_whose_introduction_was_rolled_back_has_no_effect() {
     );
     host.etcd("cluster restore --dry-run --accept-earlier");
     host.etcd(&set("second"));
+    host.rejects(
+        &format!(
+            "cluster restore --dry-run --from {}",
+            host.path("srv/first").display()
+        ),
+        "is not encrypted",
+    );
     assert_eq!(
         variable(&host, BACKUP_SETTINGS, "ETCD_BACKUP_IDENTITY_FILE"),
         ""

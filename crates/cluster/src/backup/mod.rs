@@ -326,7 +326,10 @@ impl Host {
         }
         let mut changes = vec![(LOCATION_VARIABLE, Some(location))];
         let key_path = self.cluster_key_path();
-        if self.has_archive_key()? && self.backup_setting(IDENTITY_VARIABLE)?.is_none() {
+        let committed = self.store.load()?.map(|it| it.settings.committed());
+        let is_off =
+            committed.is_some_and(|it| it.get(IDENTITY_VARIABLE).is_some_and(String::is_empty));
+        if self.has_archive_key()? && !is_off && self.backup_setting(IDENTITY_VARIABLE)?.is_none() {
             changes.push((IDENTITY_VARIABLE, Some(&key_path)));
         }
         changes.extend(

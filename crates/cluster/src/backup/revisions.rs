@@ -75,6 +75,33 @@ pub(crate) async fn of_history(host: &Host, config: &Config) -> Outcome<i64> {
     Ok(of_earlier_data(host, config)?.max(archived.unwrap_or(0)))
 }
 
+/// Waits briefly until the archive has a snapshot of the data that a command has just created.
+pub(crate) async fn await_archived(host: &Host) -> Outcome {
+    let (Some(location), Some(revision)) = (host.backup_location()?, recorded(host)?) else {
+        return Ok(());
+    };
+    let variables = host.backup_variables()?;
+    let is_new = |it: &Timeline| !it.snapshots.is_empty() && it.highest_revision() >= revision;
+    let archived = async {
+        while !backup::list(&location, &variables)
+            .await
+            .is_some_and(|it| it.timelines.iter().any(is_new))
+        {
+            host.report.waiting("for the archiver".to_owned());
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        }
+    };
+    if tokio::time::timeout(LISTING_TIMEOUT, Box::pin(archived))
+        .await
+        .is_err()
+    {
+        host.report.note(
+            "the archive has no snapshot of the new data yet: check it with etcd cluster status",
+        );
+    }
+    Ok(())
+}
+
 pub(crate) fn recorded(host: &Host) -> Outcome<Option<i64>> {
     host.read_journal(JOURNAL)
 }

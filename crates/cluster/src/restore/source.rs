@@ -85,8 +85,18 @@ impl FoundState {
 
 impl RestoreSource {
     pub(crate) fn new(host: &Host, options: &Restore) -> Outcome<Self> {
-        let variables = host.backup_variables()?;
+        let mut variables = host.backup_variables()?;
         let point = point(host, options)?;
+        // That this host archives without a key says nothing about another location.
+
+        if options.snapshot.is_some()
+            || options
+                .from
+                .as_ref()
+                .is_some_and(|it| !host.archives_to(it).unwrap_or(false))
+        {
+            variables.retain(|(name, _)| name != etcd_tools::backup::LOCATION_VARIABLE);
+        }
         let token = options.initial_cluster_token.as_deref().unwrap_or_default();
         let accepted = token
             .rsplit_once(ACCEPTED_SUFFIX)

@@ -8,7 +8,7 @@ use super::lines::{Progress, checked_values, lacking, record};
 use super::member;
 use super::values::{archive_request, is_standby};
 use crate::backup::archiving::{Archiving, ArchivingHost};
-use crate::backup::{ARCHIVER, SETTINGS, TIMER};
+use crate::backup::{ARCHIVER, SETTINGS, TIMER, revisions};
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use crate::local_status::{self, JOINING};
@@ -188,7 +188,11 @@ pub(crate) async fn continue_backups(host: &Host) -> Outcome {
         host.report.note(error.to_string());
     }
     advise_backups(host).await?;
-    host.compare_encryption().await
+    host.compare_encryption().await?;
+    if service::is_started(ARCHIVER).await? {
+        revisions::await_archived(host).await?;
+    }
+    Ok(())
 }
 
 /// Names the command that enables backups, if this host makes none.

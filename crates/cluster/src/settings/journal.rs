@@ -34,10 +34,21 @@ pub(super) struct Line {
     pub(super) is_undo: bool,
     /// Whether an earlier attempt to write it has not finished.
     pub(super) is_resumed: bool,
+    /// Whether the line that it replaces comes from a change that was not committed.
+    pub(super) follows_trial: bool,
     entry: Entry,
 }
 
 impl Line {
+    /// The value that a rollback returns to.
+    pub(super) fn earlier(&self) -> &str {
+        &self.entry.earlier.1
+    }
+
+    pub(super) fn return_to(&mut self, value: String) {
+        self.entry.earlier.1 = value;
+    }
+
     /// The ID of the change that it comes from or returns to.
     pub(super) fn change(&self) -> Option<String> {
         self.entry.change.clone()
@@ -109,6 +120,7 @@ impl Written {
             Some(Line {
                 is_undo: value.is_none(),
                 is_resumed: written.is_unfinished,
+                follows_trial: !is_committed,
                 value: value.unwrap_or(&earlier.1).to_owned(),
                 entry: Entry {
                     change: change.map(str::to_owned),

@@ -54,7 +54,7 @@ pub(crate) async fn prepare_start(host: &Host) -> Outcome {
     let (mut written, [mut lines, _]) = lacking(host, &host.store.state()?.settings, None, &own)?;
     // The agent reports these.
     let _ = drop_refused(host, &mut lines, &own).await;
-    if !lines.is_empty() {
+    if !lines.is_empty() && written.check_untried(&lines).is_ok() {
         host.configure(&check(host, &lines, &own).await?.0, true)
             .await?;
         record(host, &mut written, &lines, false)?;
@@ -95,22 +95,34 @@ pub(super) async fn configure(
         }
         Box::pin(await_turn(host)).await?;
     }
-    let mut unchanged = written.clone();
+    let mut lines = lines.clone();
+    for (name, option) in variables::of_server() {
+        // The operator has put the new value into the file already.
+        if let Some(line) = lines.get_mut(name)
+            && !differ(&config, &planned, name)
+            && differ(&running, &planned, name)
+        {
+            line.return_to(running.settings.get(option.name).value.to_string());
+        }
+    }
+    let (lines, mut unchanged) = (&lines, written.clone());
     record(host, written, lines, true)?;
     host.configure(&changes, false).await?;
-    let has_failed = service::property(MEMBER, "ActiveState").await? == "failed";
+    // Only a member that a trial may have broken is started, because its data may be in use.
+    let has_failed = lines.values().any(|line| line.follows_trial)
+        && service::property(MEMBER, "ActiveState").await? == "failed";
     if is_outdated && was_ready {
         if let Err(error) = restart(host).await {
-            let earlier = variables::of_server().filter(|(name, _)| lines.contains_key(*name));
-            // The operator may have put the new value into the file already.
-            let earlier = earlier.map(|(name, option)| {
-                if differ(&running, &config, name) {
-                    (name, running.settings.get(option.name).value.to_string())
+            let earlier = lines.iter().map(|(name, line)| {
+                let value = if line.is_undo {
+                    &own[name]
                 } else {
-                    (name, own[name].clone())
-                }
+                    line.earlier()
+                };
+                (name.clone(), value.to_owned())
             });
-            host.configure(&earlier.collect(), false).await?;
+            host.configure(&server_changes(&earlier.collect()), false)
+                .await?;
             let outcome = match restart(host).await {
                 Ok(()) => format!("{error}\nThe member runs with its earlier settings"),
                 Err(cause) => format!("{error}\nThe rollback failed too: {cause}"),

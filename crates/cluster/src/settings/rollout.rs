@@ -336,11 +336,12 @@ async fn apply_on(
     trial: Option<&String>,
     is_undo: bool,
 ) -> Outcome {
-    let (began, mut reached) = (Instant::now(), Instant::now());
+    let (began, mut limit) = (Instant::now(), Instant::now() + host.timeout());
     loop {
         let progress = match &target.remote {
             None => {
                 host.begin()?;
+                limit = began + host.long_timeout();
                 Ok(apply(&host.for_details(), trial.map(|it| &**it), !is_undo).await?)
             }
             Some((id, details)) => {
@@ -361,7 +362,8 @@ async fn apply_on(
                 match synchronized {
                     Ok(_) => {
                         let progress = ask(host, (id, details), task).await;
-                        reached = Instant::now();
+                        // Its member may be starting.
+                        limit = Instant::now() + host.long_timeout();
                         progress
                     }
                     Err(error) => Err(error),
@@ -376,7 +378,7 @@ async fn apply_on(
             Ok(Progress::RolledBack(reason)) => return Err(reason.into()),
             Err(error) => return Err(error.into()),
         };
-        if began.elapsed() >= patience(host) || reached.elapsed() >= 2 * host.timeout() {
+        if began.elapsed() >= patience(host) || Instant::now() >= limit {
             return Err(reason.into());
         }
         tokio::time::sleep(POLL).await;
