@@ -340,6 +340,9 @@ fn a_member_that_does_not_start_gets_its_earlier_settings() {
     assert!(!host.run(&set).status.success());
     assert_eq!(setting(&host, "ETCD_MAX_TXN_OPS"), "500");
     assert_eq!(host.etcdctl("put k v"), "OK\n");
+    host.assign("ETCD_AUDIT_LOG", host.path("var/log/etcd").to_str());
+    assert!(!host.run(&set).status.success());
+    assert_eq!(host.etcdctl("put k v"), "OK\n");
     fs::remove_dir(&log).unwrap();
     host.etcd(&set);
     assert!(log.is_file());

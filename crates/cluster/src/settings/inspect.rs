@@ -75,6 +75,7 @@ pub(crate) async fn inspect(
     let running = package::running_config(host).await;
     let planned = check_member(host, &values, &config).await?;
     let restarts = host.is_configured(&config)
+        && service::is_started(service::MEMBER).await?
         && values
             .keys()
             .any(|name| differ(running.as_ref().unwrap_or(&config), &planned, name));

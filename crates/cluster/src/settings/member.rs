@@ -113,17 +113,7 @@ pub(super) async fn configure(
         && service::property(MEMBER, "ActiveState").await? == "failed";
     if is_outdated && was_ready {
         if let Err(error) = restart(host).await {
-            let earlier = lines.iter().map(|(name, line)| {
-                let value = if line.is_undo {
-                    &own[name]
-                } else {
-                    line.earlier()
-                };
-                (name.clone(), value.to_owned())
-            });
-            host.configure(&server_changes(&earlier.collect()), false)
-                .await?;
-            let outcome = match restart(host).await {
+            let outcome = match roll_back(host, lines, own, &running).await {
                 Ok(()) => format!("{error}\nThe member runs with its earlier settings"),
                 Err(cause) => format!("{error}\nThe rollback failed too: {cause}"),
             };
@@ -144,6 +134,31 @@ pub(super) async fn configure(
         return Ok(starting);
     }
     record(host, written, lines, false).map(|()| Progress::Done)
+}
+
+/// Restarts the member with the values that it was `running` with. The operator's edits that have
+/// never run return to the file only afterwards.
+async fn roll_back(host: &Host, lines: &Lines, own: &Variables, running: &Config) -> Outcome {
+    let (mut working, mut earlier) = (Changes::new(), Changes::new());
+    for (name, option) in variables::of_server() {
+        if let Some(line) = lines.get(name) {
+            let setting = running.settings.get(option.name);
+            let value = setting.is_set.then(|| setting.value.to_string());
+            working.push((name, value.unwrap_or_default()));
+            earlier.push((
+                name,
+                if line.is_undo {
+                    &own[name]
+                } else {
+                    line.earlier()
+                }
+                .to_owned(),
+            ));
+        }
+    }
+    host.configure(&working, false).await?;
+    restart(host).await?;
+    host.configure(&earlier, false).await.map(drop)
 }
 
 async fn restart(host: &Host) -> Outcome {

@@ -18,7 +18,7 @@ use crate::arguments::metrics_url;
 use crate::backup::archive_key::recovery_keys;
 use crate::backup::store_variables;
 use crate::host::network::authority_of;
-use crate::host::{Host, Outcome};
+use crate::host::{Host, Outcome, service};
 use crate::local_status;
 use crate::plan::{Plan, Steps};
 use crate::variables::{self, METRICS, STORE, canonical};
@@ -91,6 +91,9 @@ pub(crate) async fn plan(host: &Host, assignments: Vec<(String, String)>) -> Out
     };
     if !problem.is_empty() {
         return Err(problem.into());
+    }
+    if !service::is_started(service::MEMBER).await? {
+        host.report.note("this host's member is not running, and gets the values at its next start: systemctl start etcd");
     }
     let rollout = Rollout::plan(host, values, recovery_keys, Scope::Cluster).await?;
     if !rollout.survey.outdated.is_empty() {
