@@ -343,6 +343,16 @@ fn a_member_that_does_not_start_gets_its_earlier_settings() {
     host.assign("ETCD_AUDIT_LOG", host.path("var/log/etcd").to_str());
     assert!(!host.run(&set).status.success());
     assert_eq!(host.etcdctl("put k v"), "OK\n");
+    host.assign("ETCD_AUDIT_LOG", None);
+    host.set("ETCD_HEARTBEAT_INTERVAL=300\nETCD_ELECTION_TIMEOUT=1500");
+    let output = host.run(&format!("{set} ETCD_ELECTION_TIMEOUT=2000"));
+    assert!(
+        text(&output).contains("The member runs with"),
+        "{}",
+        text(&output)
+    );
+    let pending = ["ETCD_HEARTBEAT_INTERVAL", "ETCD_ELECTION_TIMEOUT"].map(|it| setting(&host, it));
+    assert_eq!(pending, ["300", "1500"]);
     fs::remove_dir(&log).unwrap();
     host.etcd(&set);
     assert!(log.is_file());

@@ -140,25 +140,23 @@ pub(super) async fn configure(
 /// never run return to the file only afterwards.
 async fn roll_back(host: &Host, lines: &Lines, own: &Variables, running: &Config) -> Outcome {
     let (mut working, mut earlier) = (Changes::new(), Changes::new());
+    let failed = host.service_config()?.config;
     for (name, option) in variables::of_server() {
-        if let Some(line) = lines.get(name) {
+        let line = lines.get(name).filter(|line| !line.is_undo);
+        earlier.push((name, line.map_or(&*own[name], Line::earlier).to_owned()));
+        if differ(running, &failed, name) {
             let setting = running.settings.get(option.name);
             let value = setting.is_set.then(|| setting.value.to_string());
             working.push((name, value.unwrap_or_default()));
-            earlier.push((
-                name,
-                if line.is_undo {
-                    &own[name]
-                } else {
-                    line.earlier()
-                }
-                .to_owned(),
-            ));
         }
     }
-    host.configure(&working, false).await?;
-    restart(host).await?;
-    host.configure(&earlier, false).await.map(drop)
+    // Another file may override one of those values by now.
+    let can_return = host.edit_settings(&working).is_ok();
+    host.configure(if can_return { &working } else { &earlier }, false)
+        .await?;
+    let restarted = restart(host).await;
+    host.configure(&earlier, false).await?;
+    restarted
 }
 
 async fn restart(host: &Host) -> Outcome {
