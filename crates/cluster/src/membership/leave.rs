@@ -1,6 +1,6 @@
 //! `etcd cluster leave`.
 
-use crate::api::{Api, label};
+use crate::api::{Api, deadline, label};
 use crate::backup::{ARCHIVER, TIMER};
 use crate::host::network::authority_of;
 use crate::host::service::{self, AGENT, MEMBER};
@@ -10,6 +10,8 @@ use crate::plan::{Plan, Steps};
 use crate::settings::{Scope, Survey};
 use crate::variables::{self, METRICS};
 use crate::{data, standby};
+use etcd_base::pb::inspectpb::BackupsRequest;
+use etcd_client::Client;
 use etcd_config::Config;
 use etcd_pki::{ClusterMember, Error, PkiState, Variables, files, synchronize};
 use etcd_platform::net::Url;
@@ -197,7 +199,7 @@ async fn plan_removal(host: &Host, config: &Config, state: PkiState) -> Outcome<
     }
     if let Some(voter) = member.as_ref().filter(|member| !member.is_learner) {
         api.require_removable(voter.id, &members).await?;
-        require_other_archiver(host).await?;
+        require_other_archiver(host, &api, voter.id).await?;
     }
     Ok(Removal {
         state,
@@ -207,14 +209,26 @@ async fn plan_removal(host: &Host, config: &Config, state: PkiState) -> Outcome<
 }
 
 /// Fails if the backups would end with this host.
-async fn require_other_archiver(host: &Host) -> Outcome {
+async fn require_other_archiver(host: &Host, api: &Api<'_>, own: u64) -> Outcome {
     if host.backup_location()?.is_none() || !service::is_started(ARCHIVER).await? {
         return Ok(());
     }
     let survey = Survey::of(host, &Variables::new(), Scope::Cluster).await?;
     let mut others = survey.hosts.iter().skip(1);
-    if others.any(|it| it.settings.is_archiving) || !survey.outdated.is_empty() {
+    if others.any(|it| it.settings.is_archiving) {
         return Ok(());
+    }
+    // During an upgrade, some hosts cannot be asked, but their archivers report to the members.
+    if !survey.outdated.is_empty() {
+        let list =
+            async |client: &Client| client.backups(BackupsRequest::default(), deadline()).await;
+        let reports = api.call("for a member", list).await?.backups;
+        if reports
+            .iter()
+            .any(|it| it.is_running() && !it.is_snapshot_only && it.member_id != own)
+        {
+            return Ok(());
+        }
     }
     Err("no other host runs an archiver, so the backups would end: run etcd cluster set ETCD_BACKUP_TO=LOCATION first. To end them on \
          purpose, run systemctl stop etcd-backup"

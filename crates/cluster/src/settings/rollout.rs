@@ -202,12 +202,14 @@ impl Rollout {
         if STORE.iter().any(|name| values.contains_key(*name)) {
             let members = Api::new(host, &host.store.state()?).members().await?;
             let urls = Vec::from_iter(members.iter().flat_map(|it| &it.peer_urls));
-            host.store.update(now(), |state| {
+            let prune = |state: &mut etcd_pki::PkiState| {
                 let (own, registry) = (state.host_key.id(), &mut state.registry);
-                Ok(registry.remove_hosts(|id, it| {
+                registry.remove_hosts(|id, it| {
                     id != own && !urls.iter().any(|url| authority_of(url) == it.peer_address)
-                }))
-            })?;
+                });
+            };
+            host.change_pki("stop trusting hosts that are no longer members", prune)
+                .await?;
         }
         let add =
             |state: &mut etcd_pki::PkiState| Ok(state.settings.add(values, ChangeStage::Trial));
