@@ -1,10 +1,8 @@
-//! Revisions encoded for the database in batches, each of which an import writes in one
-//! transaction.
+//! Revisions encoded for the database in batches, which are appended at once.
 
 use prost::Message;
 
 use super::schema::{RevisionKey, encode_record, encode_row, revision_key};
-use super::steps::StepSizes;
 use super::{RevisionRow, StoreError};
 use crate::bbolt;
 use etcd_base::pb::KeyValueFields;
@@ -13,33 +11,54 @@ use etcd_base::types::Revision;
 #[derive(Default)]
 pub(super) struct Batch {
     encoded: Vec<u8>,
-    /// Each revision with the ends of its row and of its record.
+    /// Each revision with the ends of its row and of its record, which is empty if it is corrupt.
     ends: Vec<(RevisionKey, usize, usize)>,
 }
 
 impl Batch {
-    /// Reads the next batch; `None` at the end.
+    /// Replaces its content by the next rows of a snapshot. Returns whether there were any.
     pub(super) fn read(
+        &mut self,
         rows: &mut bbolt::Rows<'_>,
-        steps: &StepSizes,
-    ) -> Result<Option<Self>, StoreError> {
-        let mut batch = Self::default();
-        // With room for the last record, unless it is a large one.
-        batch
-            .encoded
-            .reserve(steps.batch_bytes + (steps.batch_bytes >> 4));
-        while !steps.is_batch_full(batch.encoded.len(), batch.ends.len()) {
-            let Some((key, record)) = rows.next()? else {
-                break;
-            };
+        bytes_max: usize,
+    ) -> Result<bool, StoreError> {
+        self.clear();
+        while self.bytes() < bytes_max
+            && let Some((key, record)) = rows.next()?
+        {
             let row = row_of(key, record).ok_or_else(|| StoreError::ImportRow(hex::encode(key)))?;
-            let key = revision_key(row.revision);
-            encode_row(&row, record.len(), &mut batch.encoded);
-            let row_end = batch.encoded.len();
-            encode_record(&key, record, &mut batch.encoded);
-            batch.ends.push((key, row_end, batch.encoded.len()));
+            self.push(&row, Some(record));
         }
-        Ok((!batch.ends.is_empty()).then_some(batch))
+        Ok(!self.ends.is_empty())
+    }
+
+    /// Adds a revision. `None` as record means that it is known to be corrupt.
+    pub(super) fn push(&mut self, row: &RevisionRow, record: Option<&[u8]>) {
+        let key = revision_key(row.revision);
+        let record_bytes = record.map_or(row.record_bytes as usize, <[u8]>::len);
+        encode_row(row, record_bytes, &mut self.encoded);
+        let row_end = self.encoded.len();
+        if let Some(record) = record {
+            encode_record(&key, record, &mut self.encoded);
+        }
+        self.ends.push((key, row_end, self.encoded.len()));
+    }
+
+    /// Like [`Self::push`], for a revision that is encoded already.
+    pub(super) fn push_stored(&mut self, key: RevisionKey, row: &[u8], record: Option<&[u8]>) {
+        self.encoded.extend_from_slice(row);
+        let row_end = self.encoded.len();
+        self.encoded.extend_from_slice(record.unwrap_or_default());
+        self.ends.push((key, row_end, self.encoded.len()));
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.encoded.len()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.encoded.clear();
+        self.ends.clear();
     }
 
     /// A batch whose rows and records lie one after the other in `encoded`; `None` if they do not.
@@ -54,9 +73,10 @@ impl Batch {
         self.revisions().map(|(key, row, _)| (key, row))
     }
 
-    /// The record of each revision.
+    /// The records that are not corrupt.
     pub(super) fn records(&self) -> impl Iterator<Item = (RevisionKey, &[u8])> {
-        self.revisions().map(|(key, _, record)| (key, record))
+        let all = self.revisions().map(|(key, _, record)| (key, record));
+        all.filter(|(_, record)| !record.is_empty())
     }
 
     fn revisions(&self) -> impl Iterator<Item = (RevisionKey, &[u8], &[u8])> {

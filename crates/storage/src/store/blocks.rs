@@ -226,7 +226,7 @@ impl BlockFile {
             head: RwLock::new(head),
             groups: RwLock::default(),
             dirty_groups: Mutex::default(),
-            buffered: RwLock::default(),
+            buffered: RwLock::new(WriteBuffer::new(file_bytes)),
             unsynced_bytes: AtomicU64::new(0),
             is_committing: AtomicBool::new(false),
             readahead: Arc::default(),
@@ -311,7 +311,9 @@ impl BlockFile {
     /// Readers can continue in the meantime, since writes may take long on a busy disk.
     fn write_buffered(&self) -> io::Result<()> {
         let buffered = self.buffered.upgradable_read();
-        buffered.write_all(|offset, blocks| self.write_file(offset, blocks))?;
+        // A corrupt block that is free must not stay so when it becomes padding.
+        let is_sound = !self.has_corruption.load(Ordering::Relaxed);
+        buffered.write_all(is_sound, |offset, blocks| self.write_file(offset, blocks))?;
         RwLockUpgradableReadGuard::upgrade(buffered).clear();
         Ok(())
     }
@@ -508,11 +510,9 @@ impl BlockFile {
         // Checksums beyond the end can remain: those blocks are written before they are read again.
         let blocks = (len / BLOCK_BYTES as u64).saturating_sub(1);
         self.write_buffered()?;
-        if file_bytes(blocks) < self.file.size()? {
-            self.buffered.write().forget_written();
-        }
         self.shrink_head(blocks)?;
         self.file.set_size(file_bytes(blocks))?;
+        self.buffered.write().resized(file_bytes(blocks));
         self.read_back.truncated(file_bytes(blocks));
         self.resize_groups(blocks);
         Ok(())
@@ -534,6 +534,9 @@ impl BlockFile {
         }
         for run in runs(offset, data.len())? {
             let part = &data[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
+            let Some(bytes) = self.buffered.write().put(run.file_offset, part) else {
+                continue;
+            };
             self.with_group(run.group, |sums| {
                 let sums = sums[run.first..].iter_mut();
                 for (index, (block, sum)) in part.chunks(BLOCK_BYTES).zip(sums).enumerate() {
@@ -541,7 +544,6 @@ impl BlockFile {
                 }
             })?;
             self.dirty_groups.lock().insert(run.group);
-            let bytes = self.buffered.write().put(run.file_offset, part);
             let before = self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
             if (before + bytes) / BUFFERED_BYTES_MAX > before / BUFFERED_BYTES_MAX {
                 self.write_buffered()?;

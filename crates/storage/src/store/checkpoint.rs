@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use redb::{
-    CursorMut, ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction,
-};
+use redb::{ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
 use super::StoreError;
 use super::batch::Batch;
@@ -15,15 +13,15 @@ use super::change::{Bucket, BucketWrite, Change, Checkpoint};
 use super::database::Database;
 use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, BUCKETS, META_CONF_STATE, META_INDEX, META_TERM, RECORDS,
-    REVISION_KEY_BYTES, ROWS, RevisionKey, StoredKey, bucket_key, encode_record, encode_row,
-    revision_key, revision_of,
+    REVISION_KEY_BYTES, ROWS, RevisionKey, StoredKey, bucket_key, encode_record, revision_key,
+    revision_of,
 };
 use super::write_buffer::BLOCK_BYTES;
 use etcd_base::types::Revision;
 
 /// Size of a run of appended records. The database keeps a run in memory until it ends, in addition
 /// to its pages.
-const RUN_BYTES: u64 = 64 * 1024;
+const RUN_BYTES: usize = 64 * 1024;
 
 /// Revisions are removed in one pass over their range if their main or sub revisions are at most
 /// this far apart.
@@ -65,10 +63,15 @@ impl<'a> Transaction<'a> {
         let changes = checkpoint.changes.iter().flat_map(|batch| batch.iter());
         // Revisions removed by the same checkpoint are never written.
         let kept = changes.filter(|change| removed.binary_search(&change.row.revision).is_err());
-        let mut kept = kept.peekable();
-        while kept.peek().is_some() {
-            self.append(|appender| appender.push_changes(&mut kept))?;
+        let mut batch = Batch::default();
+        for Change { row, record, .. } in kept {
+            batch.push(row, Some(record));
+            if batch.bytes() >= RUN_BYTES {
+                self.append(&batch)?;
+                batch.clear();
+            }
         }
+        self.append(&batch)?;
         self.remove(&removed)?;
         let mut writes = latest_writes(&checkpoint.buckets);
         // Serializing numbers and lists of numbers does not fail.
@@ -84,68 +87,30 @@ impl<'a> Transaction<'a> {
         self.write_buckets(writes)
     }
 
-    /// Appends revisions supplied by `fill`, which must be newer than all existing ones.
-    pub(super) fn append<R>(
-        &mut self,
-        fill: impl FnOnce(&mut Appender<'_>) -> Result<R, StoreError>,
-    ) -> Result<R, StoreError> {
-        let database = self.database;
-        let (mut rows, mut records) =
-            database.check(|| Ok((self.txn.open_table(ROWS)?, self.txn.open_table(RECORDS)?)))?;
-        let end = Bound::<StoredKey>::Unbounded;
-        let (rows, records) =
-            database.check(|| Ok((rows.upper_bound_mut(end)?, records.upper_bound_mut(end)?)))?;
-        let mut appender = Appender {
-            database,
-            rows,
-            records,
-            row: Vec::new(),
-            record: Vec::new(),
-            appended_bytes: 0,
-        };
-        let filled = fill(&mut appender)?;
-        self.content_bytes += appender.appended_bytes;
-        database.check(|| {
-            appender.rows.close()?;
-            appender.records.close()?;
-            Ok(())
-        })?;
-        Ok(filled)
-    }
-
     /// Appends a batch of revisions, which must be newer than all existing ones. Their rows are
     /// written side by side, because every start reads them, and no records.
-    pub(super) fn append_batch(&mut self, batch: &Batch) -> Result<(), StoreError> {
-        self.append_to(ROWS, batch.rows())?;
-        let mut records = batch.records().peekable();
-        while records.peek().is_some() {
-            let mut bytes = 0;
-            let run = std::iter::from_fn(|| {
-                let next = records.next_if(|_| bytes < RUN_BYTES)?;
-                bytes += next.1.len() as u64;
-                Some(next)
-            });
-            self.append_to(RECORDS, run)?;
+    pub(super) fn append(&mut self, batch: &Batch) -> Result<(), StoreError> {
+        if batch.bytes() == 0 {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn append_to<'b>(
-        &mut self,
-        table: TableDefinition<'_, StoredKey, &'static [u8]>,
-        entries: impl Iterator<Item = (RevisionKey, &'b [u8])>,
-    ) -> Result<(), StoreError> {
-        let mut bytes = 0;
         self.database.check(|| {
-            let mut table = self.txn.open_table(table)?;
-            let mut end = table.upper_bound_mut(Bound::<StoredKey>::Unbounded)?;
-            for (key, value) in entries {
-                end.insert_before(&key, value)?;
-                bytes += (REVISION_KEY_BYTES + value.len()) as u64;
+            append_run(&mut self.txn.open_table(ROWS)?, batch.rows())?;
+            let (mut table, mut records) = (self.txn.open_table(RECORDS)?, batch.records());
+            while let Some((key, first)) = records.next() {
+                // A run writes the last leaf again, which may be a large one. An insertion does not.
+                table.insert(&key, first)?;
+                let mut bytes = first.len();
+                let run = std::iter::from_fn(|| {
+                    let next = (bytes < RUN_BYTES).then(|| records.next())??;
+                    bytes += next.1.len();
+                    Some(next)
+                });
+                append_run(&mut table, run)?;
             }
-            Ok(end.close()?)
+            Ok(())
         })?;
-        self.content_bytes += bytes;
+        let entries = batch.rows().count() + batch.records().count();
+        self.content_bytes += (entries * REVISION_KEY_BYTES + batch.bytes()) as u64;
         Ok(())
     }
 
@@ -252,71 +217,16 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Appends to both tables of revisions.
-pub(super) struct Appender<'a> {
-    database: &'a Database,
-    rows: CursorMut<'a, StoredKey, &'static [u8]>,
-    records: CursorMut<'a, StoredKey, &'static [u8]>,
-    row: Vec<u8>,
-    record: Vec<u8>,
-    appended_bytes: u64,
-}
-
-impl Appender<'_> {
-    /// Size of the data appended so far.
-    pub(super) fn appended_bytes(&self) -> u64 {
-        self.appended_bytes
+/// Appends entries through a cursor, which builds each leaf once, and checks their order.
+fn append_run<'a>(
+    table: &mut Table<'_, StoredKey, &'static [u8]>,
+    entries: impl Iterator<Item = (RevisionKey, &'a [u8])>,
+) -> Result<(), redb::Error> {
+    let mut end = table.upper_bound_mut(Bound::<StoredKey>::Unbounded)?;
+    for (key, value) in entries {
+        end.insert_before(&key, value)?;
     }
-
-    /// Appends a revision in stored form. `None` as record means that it is known to be corrupt.
-    pub(super) fn push(
-        &mut self,
-        key: RevisionKey,
-        row: &[u8],
-        record: Option<&[u8]>,
-    ) -> Result<(), StoreError> {
-        self.database.check(|| {
-            self.rows.insert_before(&key, row)?;
-            record.map_or(Ok(()), |record| self.records.insert_before(&key, record))?;
-            Ok(())
-        })?;
-        let record_bytes = record.map_or(0, |record| REVISION_KEY_BYTES + record.len());
-        self.appended_bytes += (REVISION_KEY_BYTES + row.len() + record_bytes) as u64;
-        Ok(())
-    }
-
-    /// Appends changes until the run is long enough.
-    fn push_changes<'a>(
-        &mut self,
-        changes: &mut impl Iterator<Item = &'a Change>,
-    ) -> Result<(), StoreError> {
-        while self.appended_bytes < RUN_BYTES {
-            let Some(Change { row, record, .. }) = changes.next() else {
-                break;
-            };
-            self.push_row(row, record)?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn push_row(
-        &mut self,
-        row: &super::RevisionRow,
-        record: &[u8],
-    ) -> Result<(), StoreError> {
-        let key = revision_key(row.revision);
-        let mut encoded = (
-            std::mem::take(&mut self.row),
-            std::mem::take(&mut self.record),
-        );
-        encoded.0.clear();
-        encode_row(row, record.len(), &mut encoded.0);
-        encoded.1.clear();
-        encode_record(&key, record, &mut encoded.1);
-        let pushed = self.push(key, &encoded.0, Some(&encoded.1));
-        (self.row, self.record) = encoded;
-        pushed
-    }
+    Ok(end.close()?)
 }
 
 /// Whether there are probably few revisions between two. A high sub revision is the sign of large

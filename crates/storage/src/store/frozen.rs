@@ -43,8 +43,8 @@ impl Frozen {
     pub(super) fn new(database: Arc<Database>) -> Result<Self, StoreError> {
         let txn = database.begin_read()?;
         let mut frozen = Self {
-            revisions: Revisions::open(&database, &txn)?,
             buckets: database.check(|| Ok(txn.open_table(BUCKETS)?))?,
+            revisions: Revisions::open(&database, txn)?,
             applied_index: 0,
             applied_term: 0,
             omitted: BTreeSet::new(),
@@ -123,27 +123,18 @@ impl Frozen {
         }
     }
 
-    /// Calls `row` with the rows of a bucket from key `from` on, until it returns false; that row
-    /// is then where to continue. Returns whether the end of the bucket was reached.
+    /// Calls `row` with the rows of a bucket from key `from` on, for a few milliseconds. Returns the
+    /// key at which to continue, or `None` at the end of the bucket.
     fn rows_from(
         &self,
         bucket: &str,
-        from: &mut Vec<u8>,
-        row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<bool, StoreError> {
-        let begin = std::mem::take(from);
-        let mut visit = |key: &[u8], value: &[u8]| {
-            let goes_on = row(key, value);
-            if !goes_on {
-                from.extend_from_slice(key);
-            }
-            goes_on
-        };
+        from: &[u8],
+        row: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<Option<Vec<u8>>, StoreError> {
         match Bucket::ALL.into_iter().find(|known| known.name() == bucket) {
-            Some(bucket) => self.visit_bucket(bucket, &begin, &mut visit)?,
-            None => self.visit_revisions(&begin, &mut visit)?,
+            Some(bucket) => self.visit_bucket(bucket, from, row),
+            None => self.visit_revisions(from, row),
         }
-        Ok(from.is_empty())
     }
 
     /// Everything about all revisions except their values. Does not read records.
@@ -160,58 +151,67 @@ impl Frozen {
     fn sizes_from(
         &self,
         bucket: &str,
-        from: &mut Vec<u8>,
-        row: &mut dyn FnMut(&[u8], usize) -> bool,
-    ) -> Result<bool, StoreError> {
+        from: &[u8],
+        row: &mut dyn FnMut(&[u8], usize),
+    ) -> Result<Option<Vec<u8>>, StoreError> {
         if bucket != KEY_BUCKET {
             return self.rows_from(bucket, from, &mut |key, value| row(key, value.len()));
         }
-        let begin = first_revision(&std::mem::take(from));
-        self.revisions
-            .scan_rows(&self.database, begin, &mut |stored| {
-                let (stored, _) = self.shown(stored);
-                let key = bucket_row_key(&stored);
-                let goes_on = row(key.as_bytes(), stored.record_bytes as usize);
-                if !goes_on {
-                    from.extend_from_slice(key.as_bytes());
-                }
-                goes_on
-            })?;
-        Ok(from.is_empty())
+        let (database, mut rows, mut next) = (&self.database, 0, None);
+        (self.revisions).scan_rows(database, first_revision(from), &mut |stored| {
+            if rows == database.steps.plan_rows {
+                next = Some(stored.revision.to_key().to_vec());
+                return false;
+            }
+            rows += 1;
+            let (stored, _) = self.shown(stored);
+            row(
+                bucket_row_key(&stored).as_bytes(),
+                stored.record_bytes as usize,
+            );
+            true
+        })?;
+        Ok(next)
     }
 
     fn visit_bucket(
         &self,
         bucket: Bucket,
         from: &[u8],
-        row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+        row: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<Option<Vec<u8>>, StoreError> {
         let number = bucket as u8;
         let (from, to) = ([&[number], from].concat(), [number + 1]);
         let range = from.as_slice()..to.as_slice();
-        let entries = self.database.check(|| Ok(self.buckets.range(range)?))?;
-        for entry in entries {
+        let mut bytes = 0;
+        for entry in self.database.check(|| Ok(self.buckets.range(range)?))? {
             let (key, value) = self.database.check(|| Ok(entry?))?;
-            if !row(key.value().get(1..).unwrap_or_default(), value.value()) {
-                break;
+            let (key, value) = (key.value().get(1..).unwrap_or_default(), value.value());
+            if bytes >= self.database.steps.read_bytes {
+                return Ok(Some(key.to_vec()));
             }
+            bytes += key.len() + value.len();
+            row(key, value);
         }
-        Ok(())
+        Ok(None)
     }
 
     fn visit_revisions(
         &self,
         from: &[u8],
-        row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        let begin = revision_key(first_revision(from));
-        self.revisions.scan(&self.database, begin, &mut |stored| {
-            let revision = revision_of(&stored.key);
-            let (decoded, deletion) = self.shown(row_of(&self.database, revision, stored.row)?);
-            let record = deletion.as_deref().or(stored.record());
-            let record = record.ok_or_else(|| corrupt_record(&decoded))?;
-            Ok(row(bucket_row_key(&decoded).as_bytes(), record))
-        })
+        row: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let (database, from) = (&self.database, revision_key(first_revision(from)));
+        let next =
+            (self.revisions).scan(database, from, database.steps.read_bytes, &mut |stored| {
+                let revision = revision_of(&stored.key);
+                let (decoded, deletion) = self.shown(row_of(database, revision, stored.row)?);
+                let record = deletion.as_deref().or(stored.record());
+                let record = record.ok_or_else(|| corrupt_record(&decoded))?;
+                row(bucket_row_key(&decoded).as_bytes(), record);
+                Ok(())
+            })?;
+        Ok(next.map(|key| revision_of(&key).to_key().to_vec()))
     }
 }
 
@@ -257,19 +257,22 @@ impl RowSource for Frozen {
     }
 
     fn sizes(&self, bucket: &str, row: &mut SizeVisitor<'_>) -> Result<(), StoreError> {
-        self.sizes_from(bucket, &mut Vec::new(), &mut |key, value_bytes| {
-            row(key, value_bytes);
-            true
-        })?;
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            next = self.sizes_from(bucket, &from, row)?;
+        }
         Ok(())
     }
 
     fn rows(&self, bucket: &str, row: &mut RowVisitor<'_>) -> Result<io::Result<()>, StoreError> {
-        let mut stopped = Ok(());
-        self.rows_from(bucket, &mut Vec::new(), &mut |key, value| {
-            stopped = row(key, value);
-            stopped.is_ok()
-        })?;
+        let (mut next, mut stopped) = (Some(Vec::new()), Ok(()));
+        while let Some(from) = next.filter(|_| stopped.is_ok()) {
+            next = self.rows_from(bucket, &from, &mut |key, value| {
+                if stopped.is_ok() {
+                    stopped = row(key, value);
+                }
+            })?;
+        }
         Ok(stopped)
     }
 }
@@ -288,9 +291,12 @@ impl Cursor {
         frozen.buckets().get(self.bucket).copied()
     }
 
-    fn next_bucket(&mut self) {
-        self.bucket += 1;
-        self.from.clear();
+    /// Moves to the key at which a step has stopped. Returns whether it has ended the bucket instead.
+    fn advance(&mut self, next: Option<Vec<u8>>) -> bool {
+        let has_ended = next.is_none();
+        self.bucket += usize::from(has_ended);
+        self.from = next.unwrap_or_default();
+        has_ended
     }
 }
 
@@ -305,29 +311,21 @@ pub struct Hashing {
 impl Hashing {
     /// Continues for a few milliseconds; returns the hash when it is complete.
     pub fn step(&mut self, frozen: &Frozen) -> Result<Option<u32>, StoreError> {
-        let mut bytes = 0;
         while let Some(bucket) = self.position.bucket(frozen) {
             let mut hash = self.hash;
             if self.position.from.is_empty() {
                 hash = crc32c::crc32c_append(hash, bucket.as_bytes());
             }
-            let from = &mut self.position.from;
-            let ended = frozen.rows_from(bucket, from, &mut |key, value| {
-                if bytes >= frozen.database.steps.read_bytes {
-                    return false;
-                }
-                bytes += key.len() + value.len();
+            let next = frozen.rows_from(bucket, &self.position.from, &mut |key, value| {
                 if bucket != Bucket::Meta.name() || !is_member_specific(key) {
                     hash = crc32c::crc32c_append(hash, key);
                     hash = crc32c::crc32c_append(hash, value);
                 }
-                true
             })?;
             self.hash = hash;
-            if !ended {
+            if !self.position.advance(next) {
                 return Ok(None);
             }
-            self.position.next_bucket();
         }
         Ok(Some(self.hash))
     }
@@ -356,25 +354,17 @@ impl Default for Snapshot {
 impl Snapshot {
     /// Continues planning. Returns the exact size of the file, without checksum, once it is known.
     pub fn plan(&mut self, frozen: &Frozen) -> Result<Option<u64>, WriteError<StoreError>> {
-        let mut rows = 0;
         while let Some(bucket) = self.position.bucket(frozen) {
-            let (file, mut rejected) = (&mut self.file, Ok(()));
-            let ended =
-                frozen.sizes_from(bucket, &mut self.position.from, &mut |key, value_bytes| {
-                    if rows == frozen.database.steps.plan_rows {
-                        return false;
-                    }
-                    rows += 1;
-                    rejected = file.size(key, value_bytes);
-                    rejected.is_ok()
-                });
-            let ended = ended.map_err(WriteError::Source)?;
+            let mut rejected = Ok(());
+            let next = frozen.sizes_from(bucket, &self.position.from, &mut |key, value_bytes| {
+                rejected = rejected.and_then(|()| self.file.size(key, value_bytes));
+            });
+            let next = next.map_err(WriteError::Source)?;
             rejected?;
-            if !ended {
+            if !self.position.advance(next) {
                 return Ok(None);
             }
             self.file.end_bucket(bucket)?;
-            self.position.next_bucket();
         }
         let layout = self.file.end();
         *self = Self {
@@ -388,23 +378,21 @@ impl Snapshot {
     /// Returns the next part of the file; empty at the end. Planning must be complete, with the
     /// same view.
     pub fn write(&mut self, frozen: &Frozen) -> Result<Vec<u8>, WriteError<StoreError>> {
+        // Growing would copy it.
+        let step_bytes = frozen.database.steps.read_bytes;
+        self.file.written().reserve(step_bytes + step_bytes / 4);
         while let Some(bucket) = self.position.bucket(frozen) {
-            let (file, mut rejected) = (&mut self.file, Ok(()));
-            let from = &mut self.position.from;
-            let ended = frozen.rows_from(bucket, from, &mut |key, value| {
-                if file.written().len() >= frozen.database.steps.read_bytes {
-                    return false;
-                }
-                rejected = file.row(key, value);
-                rejected.is_ok()
+            let mut rejected = Ok(());
+            let next = frozen.rows_from(bucket, &self.position.from, &mut |key, value| {
+                rejected = rejected.and_then(|()| self.file.row(key, value));
             });
-            let ended = ended.map_err(WriteError::Source)?;
+            let next = next.map_err(WriteError::Source)?;
             rejected?;
-            if !ended {
+            if self.position.advance(next) {
+                self.file.end_bucket(bucket)?;
+            } else if !self.file.written().is_empty() {
                 return Ok(std::mem::take(self.file.written()));
             }
-            self.file.end_bucket(bucket)?;
-            self.position.next_bucket();
         }
         if let Some(planned) = self.planned.take() {
             if self.file.end() != planned {

@@ -22,7 +22,7 @@ use etcd_base::types::RestoreId;
 
 /// The page cache during an import. redb keeps dirty pages in half of it, and pages may be half
 /// empty. A page that is evicted before the commit of its batch is read back and written twice.
-const CACHE_BATCHES: usize = 8;
+const CACHE_BATCHES: usize = 16;
 
 /// Modifications during the import.
 #[derive(Clone, Debug, Default)]
@@ -146,16 +146,16 @@ impl Importer {
         let mut writes = match source {
             ImportSource::File(file) => {
                 if let Some(bucket) = file.find_bucket(KEY_BUCKET)? {
-                    let mut rows = file.rows(&bucket);
-                    while let Some(batch) = Batch::read(&mut rows, &self.paths.steps)? {
-                        successor.step(|transaction| transaction.append_batch(&batch))?;
+                    let (mut rows, mut batch) = (file.rows(&bucket), Batch::default());
+                    while batch.read(&mut rows, batch_bytes)? {
+                        successor.step(|transaction| transaction.append(&batch))?;
                     }
                 }
                 bucket_rows(file)?
             }
             ImportSource::Stream(mut stream) => {
                 while let Some(batch) = stream.next_batch()? {
-                    successor.step(|transaction| transaction.append_batch(&batch))?;
+                    successor.step(|transaction| transaction.append(&batch))?;
                 }
                 stream.buckets
             }

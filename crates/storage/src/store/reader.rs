@@ -8,7 +8,7 @@ use redb::{ReadTransaction, ReadableTable, TableDefinition};
 use super::corruption::RepairEpoch;
 use super::database::{CurrentDatabase, Database};
 use super::revisions::{RevisionTable, corrupt_record, recover, row_of, scan_rows};
-use super::schema::{RECORDS, ROWS, StoredKey, decode_record, revision_key};
+use super::schema::{RECORD_SUM_BYTES, RECORDS, ROWS, StoredKey, decode_record, revision_key};
 use super::{RevisionRow, RevisionSource, RowRef, StoreError};
 use etcd_base::types::Revision;
 
@@ -131,7 +131,7 @@ impl RevisionSource for Reader {
             let txn = database.begin_read()?;
             database.records.read(&txn, revisions, |revision, record| {
                 match record {
-                    Some(record) => show(Some(record)),
+                    Some(stored) => show(stored.get(RECORD_SUM_BYTES..)),
                     None => show(self.search(database, &txn, epoch, revision)?.as_deref()),
                 }
                 Ok(())

@@ -9,6 +9,7 @@
 //! salvages corruption.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -30,6 +31,8 @@ const RUN_BLOCKS_MAX: u64 = 32;
 const WHOLE_PAGE_BLOCKS_MAX: u64 = 4;
 /// A leaf with this many records is cached, because a read of one would mostly be for the others.
 const CACHED_LEAF_RECORDS_MIN: usize = 4;
+/// A cache that has been full takes one of this many leaves.
+const OFFERS_PER_INSERTION: usize = 7;
 /// A tree of this height would be larger than any disk.
 const HEIGHT_MAX: usize = 16;
 
@@ -40,12 +43,15 @@ pub(super) struct RecordTree {
     root: Mutex<Option<(u128, Root)>>,
     branches: PageCache,
     leaves: PageCache,
+    /// Whether the padding of large leaves is verified too, as a scrub must do.
+    pub(super) reads_padding: bool,
 }
 
 /// Pages by their checksums, so a commit invalidates none.
 struct PageCache {
     pages: Mutex<HashMap<u128, Bytes>>,
     pages_max: usize,
+    offers: AtomicUsize,
 }
 
 impl PageCache {
@@ -53,11 +59,21 @@ impl PageCache {
         Self {
             pages: Mutex::default(),
             pages_max: bytes_max / BLOCK_BYTES,
+            offers: AtomicUsize::new(0),
         }
     }
 
     fn get(&self, page: Page) -> Option<Bytes> {
         self.pages.lock().get(&page.checksum?).cloned()
+    }
+
+    /// Inserts a copy, but only sometimes once the cache has been full. If the pages in use do not
+    /// fit, most copies would be evicted unread.
+    fn offer(&self, page: Page, content: &[u8]) {
+        let offers = self.offers.fetch_add(1, Ordering::Relaxed);
+        if offers < self.pages_max || offers.is_multiple_of(OFFERS_PER_INSERTION) {
+            self.insert(page, Bytes::copy_from_slice(content));
+        }
     }
 
     fn insert(&self, page: Page, content: Bytes) {
@@ -87,10 +103,12 @@ impl RecordTree {
             root: Mutex::default(),
             branches: PageCache::new(cache_bytes),
             leaves: PageCache::new(cache_bytes),
+            reads_padding: false,
         }
     }
 
-    /// Calls `visit` with each revision in the given order, and with its record if that was found.
+    /// Calls `visit` with each revision in the given order, and with its encoded record if that
+    /// was found.
     ///
     /// The records are those of the transaction's commit or a later one. redb reuses no page of
     /// these commits while the transaction exists.
@@ -122,10 +140,11 @@ impl RecordTree {
             let single = (bytes_of(&blocks) == BLOCK_BYTES).then_some(leaves[0]);
             let cached = single.and_then(|leaf| self.leaves.get(leaf));
             let content = cached.as_deref().or_else(|| {
-                let content = read_leaves(&file, &blocks, is_large(&leaves[0]), &mut buffer)?;
+                let skips_padding = is_large(&leaves[0]) && !self.reads_padding;
+                let content = read_leaves(&file, &blocks, skips_padding, &mut buffer)?;
                 let (_, records) = page_header(content)?;
                 if let Some(leaf) = single.filter(|_| records >= CACHED_LEAF_RECORDS_MIN) {
-                    self.leaves.insert(leaf, Bytes::copy_from_slice(content));
+                    self.leaves.offer(leaf, content);
                 }
                 Some(content)
             });
@@ -216,15 +235,15 @@ fn read_page(file: &BlockFile, page: Page) -> Option<Bytes> {
     Some(content.into())
 }
 
-/// Reads adjacent small leaves, or one large leaf without its padding.
+/// Reads adjacent small leaves, or one large leaf.
 fn read_leaves<'a>(
     file: &BlockFile,
     blocks: &Range<u64>,
-    is_large: bool,
+    skips_padding: bool,
     buffer: &'a mut Vec<u8>,
 ) -> Option<&'a [u8]> {
     let mut bytes = bytes_of(blocks);
-    if is_large {
+    if skips_padding {
         let mut start = [0; BLOCK_BYTES];
         file.read_intact(blocks.start, &mut start)?;
         let (_, count) = page_header(&start)?;
@@ -260,5 +279,6 @@ fn record_in(leaf: &[u8], revision: Revision) -> Option<&[u8]> {
     let start = at
         .checked_sub(1)
         .map_or(Some(key_start(count)), value_end)?;
-    decode_record(&key, leaf.get(start..value_end(at)?)?)
+    let stored = leaf.get(start..value_end(at)?);
+    stored.filter(|stored| decode_record(&key, stored).is_some())
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
+use super::batch::Batch;
 use super::database::{Database, PAGE_CACHE_BYTES};
 use super::loaded::load_by;
 use super::pages::{KeyRange, LeafEntry, Pages};
@@ -16,7 +17,7 @@ use super::paths::{DatabasePaths, open_read_only};
 use super::revisions::record_of_row;
 use super::schema::{
     META_SCHEDULED_COMPACT, RECORDS, ROWS, RevisionKey, bucket_key, decode_record, decode_row,
-    encode_row, revision_key, revision_of,
+    revision_of,
 };
 use super::successor::Successor;
 use super::tables::{Table, Tables, load};
@@ -213,18 +214,11 @@ impl Remains {
         paths.require_vacant()?;
         let mut successor = Successor::begin(&paths, PAGE_CACHE_BYTES)?;
         scan(&self.pages, &self.tables, |records| {
-            successor.step(|transaction| {
-                transaction.append(|appender| {
-                    records.iter().try_for_each(|(row, record)| match record {
-                        Some(record) => appender.push_row(row, record),
-                        None => {
-                            let mut encoded = Vec::new();
-                            encode_row(row, row.record_bytes as usize, &mut encoded);
-                            appender.push(revision_key(row.revision), &encoded, None)
-                        }
-                    })
-                })
-            })
+            let mut batch = Batch::default();
+            for (row, record) in records {
+                batch.push(row, record.as_deref());
+            }
+            successor.step(|transaction| transaction.append(&batch))
         })?;
         let rows = self.loaded.buckets.iter();
         let writes = rows.map(|row| (bucket_key(row.bucket, &row.key), Some(&row.value)));

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
+use super::batch::Batch;
 use super::corruption::RepairEpoch;
 use super::database::Database;
 use super::schema::{
@@ -23,6 +24,7 @@ pub(super) struct Revisions {
     rows: RevisionTable,
     records: RevisionTable,
     epoch: RepairEpoch,
+    txn: ReadTransaction,
 }
 
 /// A stored revision.
@@ -44,57 +46,71 @@ impl<'a> StoredRevision<'a> {
 
 impl Revisions {
     /// Opens the tables as of the commit seen by `txn`, which must be the last one.
-    pub(super) fn open(database: &Database, txn: &ReadTransaction) -> Result<Self, StoreError> {
+    pub(super) fn open(database: &Database, txn: ReadTransaction) -> Result<Self, StoreError> {
         database.check(|| {
             Ok(Self {
                 rows: txn.open_table(ROWS)?,
                 records: txn.open_table(RECORDS)?,
                 epoch: database.corruption().epoch(),
+                txn,
             })
         })
     }
 
-    /// Calls `visit` with each revision from `from` on until it returns false.
+    /// Calls `visit` with the revisions from `from` on, until they amount to `bytes_max`. Returns
+    /// where to continue, or `None` at the end.
     pub(super) fn scan(
         &self,
         database: &Database,
         from: RevisionKey,
-        visit: &mut dyn FnMut(StoredRevision<'_>) -> Result<bool, StoreError>,
-    ) -> Result<(), StoreError> {
-        let (rows, mut records) =
-            database.check(|| Ok((self.rows.range(&from..)?, self.records.range(&from..)?)))?;
-        let mut next = database.check(|| Ok(records.next().transpose()?))?;
-        let mut restored = Vec::new();
-        for row in rows {
-            let (key, row) = database.check(|| Ok(row?))?;
-            let key = *key.value();
-            // Removed records recovered from a corrupt page have no row.
-            while next.as_ref().is_some_and(|(of, _)| *of.value() < key) {
-                next = database.check(|| Ok(records.next().transpose()?))?;
-            }
-            let found = next.as_ref().filter(|(of, _)| *of.value() == key);
-            let found = found.map(|(_, stored)| stored.value());
-            let mut stored_record = found.filter(|stored| decode_record(&key, stored).is_some());
-            if stored_record.is_none() {
-                let row = row_of(database, revision_of(&key), row.value())?;
-                if let Some(record) =
-                    zeros_if_planted(&row).or_else(|| recover(database, &row, self.epoch))
-                {
-                    restored.clear();
-                    encode_record(&key, &record, &mut restored);
-                    stored_record = Some(&restored);
-                }
-            }
-            let stored = StoredRevision {
-                key,
-                row: row.value(),
-                stored_record,
-            };
-            if !visit(stored)? {
+        bytes_max: usize,
+        visit: &mut dyn FnMut(StoredRevision<'_>) -> Result<(), StoreError>,
+    ) -> Result<Option<RevisionKey>, StoreError> {
+        let (mut batch, mut bytes, mut next) = (Batch::default(), 0, None);
+        for entry in database.check(|| Ok(self.rows.range(&from..)?))? {
+            let (key, row) = database.check(|| Ok(entry?))?;
+            let (key, row) = (*key.value(), row.value());
+            if bytes >= bytes_max {
+                next = Some(key);
                 break;
             }
+            let record_bytes = row_of(database, revision_of(&key), row)?.record_bytes;
+            bytes += key.len() + row.len() + record_bytes as usize;
+            batch.push_stored(key, row, None);
         }
-        Ok(())
+        let revisions = Vec::from_iter(batch.rows().map(|(key, _)| revision_of(&key)));
+        let mut rows = batch.rows();
+        database.records.read(&self.txn, &revisions, |_, found| {
+            let (key, row) = rows.next().unwrap_or_default();
+            let searched = found.map_or_else(|| self.search(database, key, row), |_| Ok(None))?;
+            visit(StoredRevision {
+                key,
+                row,
+                stored_record: found.or(searched.as_deref()),
+            })
+        })?;
+        Ok(next)
+    }
+
+    /// The encoded record of a row according to redb, or else a recovered one. This commit may have
+    /// records that the last one has lost to a compaction.
+    fn search(
+        &self,
+        database: &Database,
+        key: RevisionKey,
+        row: &[u8],
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let stored = database.check(|| Ok(self.records.get(&key)?))?;
+        if let Some(stored) = stored.filter(|it| decode_record(&key, it.value()).is_some()) {
+            return Ok(Some(stored.value().to_vec()));
+        }
+        let row = row_of(database, revision_of(&key), row)?;
+        let record = zeros_if_planted(&row).or_else(|| recover(database, &row, self.epoch));
+        Ok(record.map(|record| {
+            let mut stored = Vec::new();
+            encode_record(&key, &record, &mut stored);
+            stored
+        }))
     }
 
     /// Calls `visit` with each row from `from` on until it returns false. Does not read records.

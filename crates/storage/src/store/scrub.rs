@@ -157,7 +157,8 @@ impl ScrubView {
     pub(super) fn new(paths: &DatabasePaths, pinned: Frozen) -> Result<Self, StoreError> {
         let file = Overlay::new(paths.open_unlocked(Access::Read)?);
         let file = file.map_err(|error| StoreError::io(&paths.path(), error))?;
-        let database = Database::open(Box::new(file), paths, CACHE_BYTES)?;
+        let mut database = Database::open(Box::new(file), paths, CACHE_BYTES)?;
+        database.records.reads_padding = true;
         Ok(Self {
             frozen: Frozen::new(Arc::new(database))?,
             _pinned: pinned,
@@ -184,16 +185,11 @@ impl TreeScrub {
     /// Verifies the next part, in any view of the same store. Returns whether that was the last.
     pub fn step(&mut self, view: &ScrubView) -> Result<bool, StoreError> {
         let (frozen, database) = (&view.frozen, view.frozen.database());
-        let (mut next, mut bytes) = (None, 0);
-        frozen.tables().scan(database, self.next, &mut |stored| {
-            if bytes >= database.steps.read_bytes as u64 {
-                next = Some(stored.key);
-                return Ok(false);
-            }
-            bytes += (stored.row.len() + stored.stored_record.map_or(0, <[u8]>::len)) as u64;
-            Ok(true)
+        let (tables, bytes_max) = (frozen.tables(), database.steps.read_bytes);
+        let next = tables.scan(database, self.next, bytes_max, &mut |stored| {
+            self.bytes += (stored.row.len() + stored.stored_record.map_or(0, <[u8]>::len)) as u64;
+            Ok(())
         })?;
-        self.bytes += bytes;
         match next {
             Some(next) => self.next = next,
             None => drop(bucket_rows(database, frozen.bucket_table())?),

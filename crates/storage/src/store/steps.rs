@@ -5,9 +5,6 @@
 /// which others may have to wait.
 pub const DEFRAGMENT_STEP_BYTES: u64 = 2 << 20;
 
-const BATCH_RECORDS_MIN: usize = 32;
-const BATCH_GROWTH_MAX: usize = 8;
-
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StepSizes {
     /// A frame of a stream, and a transaction of an import.
@@ -26,10 +23,4 @@ impl StepSizes {
         plan_rows: 20_000,
         defragment_bytes: DEFRAGMENT_STEP_BYTES,
     };
-
-    /// Each transaction writes the last leaf again, so a batch of large records is larger.
-    pub(super) fn is_batch_full(&self, bytes: usize, records: usize) -> bool {
-        bytes >= self.batch_bytes && records >= BATCH_RECORDS_MIN
-            || bytes >= BATCH_GROWTH_MAX * self.batch_bytes
-    }
 }

@@ -86,25 +86,19 @@ impl StreamWriter {
             Self::Revisions(from) => {
                 let batch_bytes = database.steps.batch_bytes;
                 let mut frame = Frame::new(REVISIONS, batch_bytes + batch_bytes / 4);
-                let mut next = Self::Buckets;
-                let mut records = 0;
-                frozen.tables().scan(database, from, &mut |stored| {
-                    let bytes = frame.data_bytes() + frame.index.len();
-                    if database.steps.is_batch_full(bytes, records) {
-                        next = Self::Revisions(stored.key);
-                        return Ok(false);
-                    }
-                    let Some(record) = stored.stored_record else {
-                        let row = row_of(database, revision_of(&stored.key), stored.row)?;
-                        return Err(corrupt_record(&row));
-                    };
-                    frame.index.extend(stored.key);
-                    frame.push(stored.row);
-                    frame.push(record);
-                    records += 1;
-                    Ok(true)
-                })?;
-                *self = next;
+                let next = frozen
+                    .tables()
+                    .scan(database, from, batch_bytes, &mut |stored| {
+                        let Some(record) = stored.stored_record else {
+                            let row = row_of(database, revision_of(&stored.key), stored.row)?;
+                            return Err(corrupt_record(&row));
+                        };
+                        frame.index.extend(stored.key);
+                        frame.push(stored.row);
+                        frame.push(record);
+                        Ok(())
+                    })?;
+                *self = next.map_or(Self::Buckets, Self::Revisions);
                 Ok(frame.finish())
             }
             Self::Buckets => {

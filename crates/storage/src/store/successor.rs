@@ -8,7 +8,8 @@
 use std::sync::Arc;
 
 use super::StoreError;
-use super::checkpoint::{Appender, Transaction};
+use super::batch::Batch;
+use super::checkpoint::Transaction;
 use super::database::Database;
 use super::loaded::latest_bucket_rows;
 use super::paths::DatabasePaths;
@@ -173,10 +174,16 @@ impl Defragmentation {
     pub(super) fn step(&mut self, current: &Database) -> Result<bool, StoreError> {
         let mut removed = std::mem::take(&mut self.removed);
         removed.sort_unstable();
-        let from = self.next;
-        let next = self.successor.step(|transaction| {
+        let revisions = Revisions::open(current, current.begin_read()?)?;
+        let (mut batch, bytes_max) = (Batch::default(), current.steps.defragment_bytes as usize);
+        let next = revisions.scan(current, self.next, bytes_max, &mut |stored| {
+            // Copying only its row keeps a record marked as corrupt.
+            batch.push_stored(stored.key, stored.row, stored.stored_record);
+            Ok(())
+        })?;
+        self.successor.step(|transaction| {
             transaction.remove(&removed)?;
-            transaction.append(|appender| copy_revisions(current, from, appender))
+            transaction.append(&batch)
         })?;
         self.next = next.unwrap_or(self.next);
         Ok(next.is_none())
@@ -190,24 +197,4 @@ impl Defragmentation {
         finished.database.read_back.set_enabled(false);
         Ok(finished)
     }
-}
-
-/// Copies revisions for one step; returns where to continue, or `None` at the end.
-fn copy_revisions(
-    current: &Database,
-    from: RevisionKey,
-    appender: &mut Appender<'_>,
-) -> Result<Option<RevisionKey>, StoreError> {
-    let mut next = None;
-    let revisions = Revisions::open(current, &current.begin_read()?)?;
-    revisions.scan(current, from, &mut |stored| {
-        if appender.appended_bytes() >= current.steps.defragment_bytes {
-            next = Some(stored.key);
-            return Ok(false);
-        }
-        // Copying only its row keeps a record marked as corrupt.
-        appender.push(stored.key, stored.row, stored.stored_record)?;
-        Ok(true)
-    })?;
-    Ok(next)
 }

@@ -62,6 +62,32 @@ fn a_checkpoint_that_exceeds_the_cache_is_written_once() {
 }
 
 #[test]
+fn a_large_value_is_written_once_and_without_its_padding() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = Store::create(Arc::new(RealDisk), directory.path(), 1 << 20).unwrap();
+    let revision = |main| Revision::new(main, 0);
+    let change = |main| sample::put(revision(main), b"key", &vec![main as u8; 550_000]);
+    // Later checkpoints reuse the space of the earlier ones.
+    for main in 2..20 {
+        let checkpoint = Checkpoint {
+            changes: vec![[change(main)].into()],
+            removed: vec![revision(main - 3)],
+            ..Checkpoint::default()
+        };
+        let written = store.write(&checkpoint).unwrap().bytes;
+        assert!(written < 700_000, "{written} bytes for revision {main}");
+    }
+    drop(store);
+    let (store, _) = open(&directory);
+    for main in 17..20 {
+        let found = store.reader().intact_record(revision(main)).unwrap();
+        assert!(found == Some(change(main).record), "revision {main}");
+    }
+    let has_corrupt_blocks = &store.corruption().has_corrupt_blocks;
+    assert!(!has_corrupt_blocks.load(std::sync::atomic::Ordering::Relaxed));
+}
+
+#[test]
 fn a_read_after_the_close_finds_no_corruption() {
     let directory = tempfile::tempdir().unwrap();
     let reader = create(&directory).reader();

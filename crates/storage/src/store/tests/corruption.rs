@@ -364,6 +364,22 @@ fn with_lost_page() -> (SimulatedDisk, Store) {
 }
 
 #[test]
+fn a_scrub_verifies_the_padding_that_reads_skip() {
+    let (disk, store) = with_corrupt_values(|main| if main == 20 { 70_000 } else { 300 }, &[]);
+    let mut content = disk.content(Path::new(FILE)).unwrap();
+    let at = content.windows(40).rposition(|it| it == [20; 40]).unwrap();
+    content[at + 20_000] ^= 1;
+    disk.put(Path::new(FILE), &content).unwrap();
+    let flag = store.corruption().has_corrupt_blocks.clone();
+    let is_found = || flag.load(std::sync::atomic::Ordering::Relaxed);
+    assert_eq!(records(&store.frozen().unwrap()).unwrap().len(), 59);
+    assert!(!is_found());
+    let (view, mut scrub) = (store.scrub_view().unwrap(), TreeScrub::default());
+    while !scrub.step(&view).unwrap() {}
+    assert!(is_found());
+}
+
+#[test]
 fn a_scrub_finds_a_lost_page_and_leaves_the_store_usable() {
     let (_, mut store) = with_lost_page();
     let (view, mut scrub) = (store.scrub_view().unwrap(), TreeScrub::default());

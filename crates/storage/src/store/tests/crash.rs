@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -60,7 +61,10 @@ impl Life {
         Self {
             disk,
             rng: SmallRng::seed_from_u64(seed),
-            model: Model::new(seed),
+            model: match seed % 8 {
+                0 => Model::with_large_values(seed),
+                _ => Model::new(seed),
+            },
             durable: State::default(),
             possible: None,
             created: false,
@@ -106,6 +110,18 @@ impl Life {
                 self.durable
             );
         }
+        // Unlike other reads, these verify the padding too.
+        for (revision, (row, _)) in &self.durable.revisions {
+            if row.record_bytes > 1 << 16 {
+                store.reader().intact_record(*revision)?;
+            }
+        }
+        assert!(
+            !store
+                .corruption()
+                .has_corrupt_blocks
+                .load(Ordering::Relaxed)
+        );
         self.model.state = self.durable.clone();
         Ok(store)
     }

@@ -58,6 +58,7 @@ pub(super) struct Model {
     rng: SmallRng,
     main: i64,
     value_bytes_max: usize,
+    has_large_values: bool,
 }
 
 impl Model {
@@ -67,6 +68,7 @@ impl Model {
             rng: SmallRng::seed_from_u64(seed),
             main: 1,
             value_bytes_max: 20_000,
+            has_large_values: false,
         }
     }
 
@@ -74,6 +76,14 @@ impl Model {
     pub(super) fn with_small_values(seed: u64) -> Self {
         Self {
             value_bytes_max: 50,
+            ..Self::new(seed)
+        }
+    }
+
+    /// With some values so large that their pages have long padding.
+    pub(super) fn with_large_values(seed: u64) -> Self {
+        Self {
+            has_large_values: true,
             ..Self::new(seed)
         }
     }
@@ -126,6 +136,9 @@ impl Model {
             record.create_revision = rng.random_range(1..=revision.main);
             record.version = rng.random_range(1..1 << 40);
             record.value = (0..bytes).map(|_| rng.random()).collect();
+            if self.has_large_values && rng.random_bool(0.05) {
+                record.value = vec![rng.random(); rng.random_range(66_000..130_000)].into();
+            }
             if rng.random() {
                 record.lease = rng.random();
             }
