@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::offline::{MARKER_AT, Offline};
 use super::page::{Header, META, Meta, PAGE_BYTES};
-use super::read_ahead::ReadAhead;
+use super::read_ahead::{AHEAD_BYTES_MAX, ReadAhead};
 use super::{BboltError, has_sha256, verify_sha256};
 use etcd_base::disk::{Access, Disk, DiskFile};
 
@@ -160,8 +160,12 @@ impl File {
             Some(left) if left > 0 && id >= 2 => left,
             _ => return Err(self.corrupt(id, "it is beyond the end of the file")),
         };
-        self.read_pages(id, 1, buffer, ahead)?;
-        let header = Header::decode(buffer).ok_or_else(|| self.corrupt(id, "it is truncated"))?;
+        let (offset, page_bytes) = (self.page_offset(id), self.meta.page_bytes as usize);
+        let read = |buffer: &mut [u8], offset| self.read(buffer, offset);
+        let ends_early = || self.corrupt(id, "the file ends within it");
+        let first = ahead.read(offset, page_bytes, read)?;
+        let first = first.get(..page_bytes).ok_or_else(ends_early)?;
+        let header = Header::decode(first).ok_or_else(|| self.corrupt(id, "it is truncated"))?;
         if header.id != id {
             return Err(self.corrupt(id, "its header has another page's number"));
         }
@@ -169,26 +173,17 @@ impl File {
         if pages > pages_left {
             return Err(self.corrupt(id, "it is longer than the file"));
         }
-        if pages > 1 {
-            self.read_pages(id, pages, buffer, ahead)?;
+        let bytes = pages as usize * page_bytes;
+        if bytes < AHEAD_BYTES_MAX {
+            ahead.read(offset, bytes, read)?.clone_into(buffer);
+        } else {
+            buffer.resize(bytes, 0);
+            let count = read(buffer, offset)?;
+            buffer.truncate(count);
         }
-        Ok(header)
-    }
-
-    fn read_pages(
-        &self,
-        id: u64,
-        pages: u64,
-        buffer: &mut Vec<u8>,
-        ahead: &mut ReadAhead,
-    ) -> Result<(), BboltError> {
-        let bytes = (pages * u64::from(self.meta.page_bytes)) as usize;
-        buffer.resize(bytes, 0);
-        let read = |buffer: &mut [u8], offset| self.read(buffer, offset);
-        if ahead.read(buffer, self.page_offset(id), read)? < bytes {
-            return Err(self.corrupt(id, "the file ends within it"));
-        }
-        Ok(())
+        (buffer.len() == bytes)
+            .then_some(header)
+            .ok_or_else(ends_early)
     }
 
     /// Fills `buffer` up to the end of the file.

@@ -3,7 +3,7 @@
 
 /// Minimum and maximum read-ahead after sequential page reads.
 const AHEAD_BYTES_MIN: usize = 16 << 10;
-const AHEAD_BYTES_MAX: usize = 256 << 10;
+pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// Pages that were read ahead.
 #[derive(Debug, Default)]
@@ -15,30 +15,26 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Fills `buffer` up to the end of the file, from which `read` reads.
+    /// The bytes at an offset; fewer at the end of the file, from which `read` reads.
     pub(super) fn read<E>(
         &mut self,
-        buffer: &mut [u8],
         offset: u64,
+        bytes: usize,
         read: impl FnOnce(&mut [u8], u64) -> Result<usize, E>,
-    ) -> Result<usize, E> {
-        if let Some(found) = self.find(offset, buffer.len()) {
-            buffer.copy_from_slice(found);
-            return Ok(buffer.len());
+    ) -> Result<&[u8], E> {
+        if self.find(offset, bytes).is_none() {
+            let goes_on = self.find(offset, 0).is_some();
+            self.bytes = if goes_on {
+                (2 * self.bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX)
+            } else {
+                0
+            };
+            self.offset = offset;
+            self.content.resize(self.bytes.max(bytes), 0);
+            let read = read(&mut self.content, offset).inspect_err(|_| self.content.clear())?;
+            self.content.truncate(read);
         }
-        let goes_on = offset == self.offset + self.content.len() as u64;
-        self.bytes = if goes_on {
-            (2 * self.bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX)
-        } else {
-            0
-        };
-        self.offset = offset;
-        self.content.resize(self.bytes.max(buffer.len()), 0);
-        let read = read(&mut self.content, offset)?;
-        self.content.truncate(read);
-        let read = read.min(buffer.len());
-        buffer[..read].copy_from_slice(&self.content[..read]);
-        Ok(read)
+        Ok(self.find(offset, bytes).unwrap_or(&self.content))
     }
 
     fn find(&self, offset: u64, bytes: usize) -> Option<&[u8]> {

@@ -4,10 +4,7 @@
 //! the same options have the same one without coordination. What describes a member or its progress
 //! instead of the data is left out: copies of one state saved by two members are equal.
 
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::thread;
-
-use aws_lc_rs::digest::{self, SHA256};
+use twox_hash::XxHash3_128;
 
 use etcd_base::types::{BoxError, RestoreId, Revision};
 use etcd_storage::bbolt::{File, RowSource};
@@ -17,10 +14,6 @@ use super::edited::KEY_BUCKET;
 
 /// Buckets that a restore replaces, or that record a member's progress.
 const NOT_DATA: [Bucket; 3] = [Bucket::Members, Bucket::MembersRemoved, Bucket::Meta];
-
-/// Size of the parts in which data is hashed while the next is read, and how many may wait.
-const PART_BYTES: usize = 256 << 10;
-const PARTS_MAX: usize = 4;
 
 /// The restore ID for a restore of `file` with these options.
 pub(super) fn of(
@@ -41,7 +34,7 @@ pub(super) fn of(
 }
 
 /// The restore ID of a point in an archive, whichever snapshot it was reached from. Sizes stand for
-/// values, which take seconds to hash: a history never has two for one revision.
+/// values, which take seconds to read: a history never has two for one revision.
 pub(super) fn of_state(
     state: &Frozen,
     bumped: Option<Revision>,
@@ -68,38 +61,21 @@ fn identity(
     disable_auth: bool,
     read: impl Fn(&'static str, &mut Data) -> Result<(), BoxError>,
 ) -> Result<RestoreId, BoxError> {
-    thread::scope(|scope| {
-        let (parts, received) = sync_channel::<Vec<u8>>(PARTS_MAX);
-        let hash = move || {
-            let mut hash = digest::Context::new(&SHA256);
-            received.iter().for_each(|part| hash.update(&part));
-            hash.finish()
-        };
-        let hashing = thread::Builder::new()
-            .spawn_scoped(scope, hash)
-            .map_err(etcd_base::threads::cannot_start)?;
-        let mut data = Data {
-            part: Vec::new(),
-            parts,
-            bucket: "",
-        };
-        for bucket in buckets() {
-            read(bucket, &mut data)?;
-        }
-        if let Some(bumped) = bumped {
-            data.add(&bumped.to_key());
-        }
-        if disable_auth {
-            data.add(b"disable-auth");
-        }
-        data.step_forwarded();
-        drop(data);
-        let digest = hashing.join().map_err(|_| "the data cannot be hashed")?;
-        let mut id = [0; 8];
-        id.copy_from_slice(&digest.as_ref()[..8]);
-        // 0 means that there was no restore.
-        Ok(RestoreId(u64::from_be_bytes(id).max(1)))
-    })
+    let mut data = Data {
+        hash: XxHash3_128::new(),
+        bucket: "",
+    };
+    for bucket in buckets() {
+        read(bucket, &mut data)?;
+    }
+    if let Some(bumped) = bumped {
+        data.add(&bumped.to_key());
+    }
+    if disable_auth {
+        data.add(b"disable-auth");
+    }
+    // 0 means that there was no restore.
+    Ok(RestoreId((data.hash.finish_128() as u64).max(1)))
 }
 
 fn buckets() -> impl Iterator<Item = &'static str> {
@@ -108,10 +84,9 @@ fn buckets() -> impl Iterator<Item = &'static str> {
     data.map(|bucket| bucket.name()).chain([KEY_BUCKET])
 }
 
-/// What is hashed.
+/// What is hashed. The ID guards against mistakes, not forgery, so a fast hash is enough.
 struct Data {
-    part: Vec<u8>,
-    parts: SyncSender<Vec<u8>>,
+    hash: XxHash3_128,
     /// The bucket of the last row. One without rows is as good as none.
     bucket: &'static str,
 }
@@ -126,19 +101,10 @@ impl Data {
             self.add(&(part.len() as u64).to_be_bytes());
             self.add(part);
         }
-        if self.part.len() >= PART_BYTES {
-            self.step_forwarded();
-        }
     }
 
     fn add(&mut self, bytes: &[u8]) {
-        self.part.extend_from_slice(bytes);
-    }
-
-    fn step_forwarded(&mut self) {
-        // The hashing thread only ends early if it panics, which is noticed at the end.
-        let next = Vec::with_capacity(self.part.capacity());
-        let _ = self.parts.send(std::mem::replace(&mut self.part, next));
+        self.hash.write(bytes);
     }
 }
 
