@@ -28,6 +28,7 @@ var workloads = []workload{
 	{"get-1m", 1, 4, "one of 40 values of 1.1 MB", ranges(40, 1_100_000, 1)},
 	{"list-pods", 1, 4, "500 of 10,000 values of 5 KB, written one by one", singly(ranges(10_000, 5000, 500))},
 	{"list-batched", 1, 4, "the same, written by transactions of 100", ranges(10_000, 5000, 500)},
+	{"list-small", 1, 4, "1,000 of 50,000 values of 500 bytes, written one by one", singly(ranges(50_000, 500, 1000))},
 	{"list-old", 1, 4, "500 of 5,000 values of 5 KB, all overwritten since", singly(oldRanges())},
 	{"keys-old", 1, 4, "the same, keys only", singly(oldRanges(v3.WithKeysOnly()))},
 	{"keys-only", 1, 4, "5,000 of 20,000 keys", ranges(20_000, 256, 5000, v3.WithKeysOnly())},
@@ -46,6 +47,7 @@ var workloads = []workload{
 	{"json-list", 1, 8, "20 values of 500 bytes over HTTP/1", jsonList},
 	{"watch-create", 1, 20, "create and cancel", watchCreate},
 	{"watch-catch-up", 1, 10, "5,000 past events with prev_kv, among 40,000", catchUp},
+	{"watch-1m", 1, 1, "a put of 1.1 MB, until ten watchers with a connection each have it", largeEvents},
 	{"metrics", 1, 1, "/metrics with gzip", page("/metrics")},
 	{"snapshot", 1, 1, "10,000 values of 5 KB", filled(snapshot)},
 	{"hashkv", 1, 1, "10,000 values of 5 KB", filled(func(c *cluster) error { return failure(c.of(0).HashKV(c.ctx, c.urls[0], 0)) })},
@@ -57,7 +59,6 @@ var workloads = []workload{
 	{"x-get-pods", 1, 100, "one of 10,000 values of 5 KB", ranges(10_000, 5000, 1)},
 	{"x-put-watched", 3, 300, "puts of 5 KB under a watch with prev_kv; use -threads", watchedPuts},
 	{"x-tls-list-pods", 1, 4, "list-pods with TLS", singly(ranges(10_000, 5000, 500))},
-	{"x-list-small", 1, 4, "1,000 of 50,000 values of 500 bytes, written one by one", singly(ranges(50_000, 500, 1000))},
 	{"x-list-cached", 1, 4, "all of 500 values of 5 KB", singly(ranges(500, 5000, 500))},
 	{"x-sorted-value", 1, 4, "1,000 of 20,000 values of 1 KB", ranges(20_000, 1000, 1000, v3.WithSort(v3.SortByValue, v3.SortAscend))},
 	{"x-catch-up-singly", 1, 10, "watch-catch-up on keys written one by one", singly(catchUp)},
@@ -278,6 +279,28 @@ func catchUp(c *cluster) operation {
 			}
 		}
 		return fmt.Errorf("the watch ended after %d events", events)
+	}
+}
+
+func largeEvents(c *cluster) operation {
+	var watches []v3.WatchChan
+	for range 10 {
+		c.connections = append(c.connections, c.connect(c.urls[0]))
+		watch := c.connections[len(c.connections)-1].Watch(c.ctx, "/", v3.WithPrefix(), v3.WithCreatedNotify())
+		<-watch
+		watches = append(watches, watch)
+	}
+	put := puts(1_100_000)(c)
+	return func(client, n int) error {
+		if err := put(client, n); err != nil {
+			return err
+		}
+		for _, watch := range watches {
+			if response := <-watch; len(response.Events) != 1 {
+				return fmt.Errorf("%d events: %v", len(response.Events), response.Err())
+			}
+		}
+		return nil
 	}
 }
 
