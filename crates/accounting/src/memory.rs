@@ -283,14 +283,14 @@ impl Reservation {
 
     /// Keeps the reservation until the last reference to these bytes is dropped, which is when they
     /// have been sent.
-    pub fn attach_to(self, bytes: Vec<u8>) -> Bytes {
-        struct Reserved {
-            bytes: Vec<u8>,
+    pub fn attach_to(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        struct Reserved<B> {
+            bytes: B,
             _reservation: Reservation,
         }
-        impl AsRef<[u8]> for Reserved {
+        impl<B: AsRef<[u8]>> AsRef<[u8]> for Reserved<B> {
             fn as_ref(&self) -> &[u8] {
-                &self.bytes
+                self.bytes.as_ref()
             }
         }
         Bytes::from_owner(Reserved {

@@ -212,6 +212,16 @@ impl Services {
                 };
                 return Ok(self.response(short.response.about, Rest::Whole(rest)));
             }
+            if bytes > self.sizes.inline_bytes_max
+                && !is_compressed(context)
+                && let Some([before, record, after]) =
+                    short.response.around_record(self.node.values())
+                && let Some(memory) = context.meter.try_reserve_response(bytes)
+            {
+                let pieces = [before, memory.attach_to(record), after].map(Ok);
+                let rest = Rest::Pieces(Box::pin(futures_util::stream::iter(pieces)));
+                return Ok(self.response(short.response.about, rest));
+            }
         }
         // Boxed, so that short reads do not use the memory needed by long ones.
         Box::pin(self.respond_long(context, request.clone(), caller, memory)).await

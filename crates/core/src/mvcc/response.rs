@@ -5,6 +5,7 @@
 //! records, as much at a time as there is room for. A response of one gigabyte therefore takes only
 //! 16 bytes of memory per pair, however slowly its client reads.
 
+use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{WireType, bool, encode_key, encode_varint, encoded_len_varint, key_len};
 
@@ -267,6 +268,22 @@ impl PlannedResponse {
         parts.map(|part| part.pairs.len()).sum::<usize>() - self.next.1
     }
 
+    /// If its only pair is in memory and nothing has been written: the whole response as the bytes
+    /// before that record, the record itself and the bytes after it. This saves copying the record.
+    pub fn around_record(&self, values: &Values) -> Option<[Bytes; 3]> {
+        let [part] = &self.parts[..] else {
+            return None;
+        };
+        let [pair] = &part.pairs[..] else {
+            return None;
+        };
+        let record = values.remembered(pair.revision())?;
+        let mut before = part.fields.clone();
+        encode_head(part.field, record.len(), &mut before);
+        let is_whole = before.len() + record.len() + self.end.len() == self.about.bytes;
+        is_whole.then(|| [before.into(), record, self.end.clone().into()])
+    }
+
     /// Continues writing until `out` has about `bytes_max` bytes or the end is reached; returns
     /// whether it is. With `in_memory` it also stops before records that must be read from the
     /// database.
@@ -299,6 +316,13 @@ impl PlannedResponse {
                 let revisions: Vec<Revision> = some.map(|pair| pair.revision()).collect();
                 if revisions.is_empty() {
                     return Ok(false);
+                }
+                let pairs = rest[..revisions.len()].iter();
+                let pairs = pairs.map(|pair| field_bytes(part.field, pair.record_bytes as usize));
+                let bytes = pairs.sum::<usize>() + self.end.len();
+                if out.is_empty() && out.capacity() < bytes {
+                    // Growing would copy the old buffer, and again for the end.
+                    *out = Vec::with_capacity(bytes);
                 }
                 let lookup = self.lookup.get_or_insert_with(|| values.lookup());
                 lookup.only_memory = in_memory;

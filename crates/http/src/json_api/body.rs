@@ -69,7 +69,7 @@ async fn translate_ahead(first: Bytes, responses: &mut Responses) -> Result<Vec<
             pieces.push(piece);
             break;
         };
-        pieces.push(memory.attach_to(piece.into()));
+        pieces.push(memory.attach_to(piece));
         tokio::task::yield_now().await;
         next = responses.next().await.transpose()?;
     }
