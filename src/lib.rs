@@ -16,7 +16,9 @@ mod startup;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use etcd_base::go::escape_lines;
 use etcd_base::secrets::without_secrets;
+use etcd_base::terminal::TextOutput;
 use etcd_config::{Done, Start};
 use etcd_platform::logging::{self, Line, message_id};
 use etcd_platform::systemd::Notifier;
@@ -55,8 +57,8 @@ pub fn etcd() -> ExitCode {
 /// Prints the outcome of a command that runs no member.
 fn end(done: Done) -> ExitCode {
     // A closed pipe does not change the exit status.
-    let _ = std::io::stderr().write_all(without_secrets(&done.stderr).as_bytes());
-    let _ = std::io::stdout().write_all(without_secrets(&done.stdout).as_bytes());
+    let _ = std::io::stderr().write_all(escape_lines(&*without_secrets(&done.stderr)).as_bytes());
+    let _ = TextOutput::print(&without_secrets(&done.stdout));
     if done.lines.is_empty() && !done.status.is_empty() {
         let line = Line::error("failed to verify flags").with("error", done.status.as_str());
         logging::emit_to_journal(line.exit_reason(message_id::CONFIGURATION_WRONG));

@@ -11,7 +11,7 @@ use std::{env, io};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use etcd_config::{Config, Done, EXIT_CONFIG, EXIT_FAILURE, Unit};
-use etcd_platform::diagnostic::{Code, Diagnostic};
+use etcd_platform::diagnostic::{Code, Diagnostic, shell_word};
 use etcd_platform::logging::AuditOutput;
 
 /// Set in the transient unit.
@@ -86,7 +86,7 @@ pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) ->
             hiding_setting(&path).or_else(|| hiding_setting(&existing_part(unit, &path)?))?;
         let fix = format!(
             "move it, or add {setting}no with systemctl edit {}",
-            unit.stem
+            shell_word(&unit.stem)
         );
         Some(
             Diagnostic::critical(
@@ -122,7 +122,7 @@ pub(super) fn read_only_paths(
         |path: &&PathBuf| statvfs(*path).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY));
     let fix = format!(
         "add the directory to ReadWritePaths= with systemctl edit {}",
-        unit.stem
+        shell_word(&unit.stem)
     );
     let problem = |path: &PathBuf| {
         Diagnostic::critical(

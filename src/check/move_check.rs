@@ -14,7 +14,7 @@ use etcd_base::go::HumanBytes;
 use etcd_config::replacement::Installation;
 use etcd_config::table::OPTIONS;
 use etcd_config::{Config, SETTINGS_FILE, Unit};
-use etcd_platform::diagnostic::{Code, Diagnostic, Fix, shell_command, shell_word};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, shell_command, shell_path, shell_word};
 use etcd_storage::{store, wal};
 
 /// The first only says where the others come from. The second must apply to one start alone.
@@ -22,10 +22,6 @@ const NOT_COMPARED: [&str; 2] = ["config-file", "force-new-cluster"];
 
 fn error(text: impl Into<String>, fix: impl Into<Fix>) -> Diagnostic {
     Diagnostic::critical(Code::MoveBlocked, text).with_fix(fix)
-}
-
-fn word(path: &Path) -> String {
-    shell_word(&path.to_string_lossy())
 }
 
 fn is_same_directory(one: &Path, other: &Path) -> bool {
@@ -72,7 +68,7 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
                 format!("the running member has {} {wanted:?}, but the packaged unit would have {found:?}", option.name),
                 match current.settings.yaml_file() {
                     Some(file) if config.settings.yaml_file().is_none() => {
-                        format!("set ETCD_CONFIG_FILE={} in {SETTINGS_FILE}", word(&running.working_directory.join(file))).into()
+                        format!("set ETCD_CONFIG_FILE={} in {SETTINGS_FILE}", shell_path(running.working_directory.join(file))).into()
                     }
                     _ => config.settings.assign(option.name, &wanted),
                 },
@@ -213,8 +209,9 @@ pub(super) fn data_dir_problem(
         (
             format!("{shown} is read-only in the unit's sandbox"),
             format!(
-                "add ReadWritePaths={shown} under [Service] with systemctl edit {}",
-                unit.stem
+                "add ReadWritePaths={} under [Service] with systemctl edit {}",
+                shell_path(new),
+                shell_word(&unit.stem)
             ),
         )
     } else if !is_configured && new.join("member").exists() {

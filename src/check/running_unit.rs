@@ -12,7 +12,7 @@ use procfs::process::{FDTarget, Process};
 
 use crate::startup::sockets::CLIENT_SOCKET_NAME;
 use etcd_config::Unit;
-use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, shell_word};
 
 /// Empty if the unit is stopped, or systemd does not run.
 #[derive(Default)]
@@ -117,7 +117,10 @@ pub(super) fn load_problem(unit: &Unit) -> Option<Diagnostic> {
         return Some(Diagnostic::warning(Code::UnitUnfit, text).with_fix(fix));
     }
     has_failed.then(|| {
-        let fix = format!("correct what systemd-analyze verify {service} reports");
+        let fix = format!(
+            "correct what systemd-analyze verify {} reports",
+            shell_word(&service)
+        );
         error(&format!("its state is {state}"), &fix)
     })
 }

@@ -13,7 +13,7 @@ use crate::diagnosis::second_directory::SecondDirectory;
 use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_config::{Config, Unit};
 use etcd_member::node;
-use etcd_platform::diagnostic::{Code, Diagnostic};
+use etcd_platform::diagnostic::{Code, Diagnostic, shell_word};
 use etcd_storage::store::{Mark, Store, Unfinished, database_path};
 use etcd_storage::wal;
 
@@ -107,7 +107,7 @@ pub(crate) fn check_persistence(unit: &Unit, config: &Config) -> Result<(), Star
                 "systemd deletes {} when the unit stops, because of {setting}: use another directory, or add {remedy} with \
                  systemctl edit {}",
                 path.display(),
-                unit.stem
+                shell_word(&unit.stem)
             );
             return Err(
                 Refusal::lasting(Diagnostic::critical(Code::UnitUnfit, text))

@@ -75,7 +75,7 @@ fn a_dead_archiver_shows_on_every_member_until_it_is_forgotten() {
         !is_healthy && said.contains("critical continuous backup on vault"),
         "{said}"
     );
-    assert!(said.contains(r"its last error: 503 \u{1b}[2J"), "{said}");
+    assert!(said.contains(r"its last error: 503 \x1b[2J"), "{said}");
 
     // The bucket was emptied.
     report(&members[2], &json!({ "archiver": "vault" }));

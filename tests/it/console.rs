@@ -233,6 +233,14 @@ fn a_visitor_finds_reads_and_changes_keys() {
     );
     browser.evaluate("location.hash = '#keys/pod'");
     browser.shows("kubectl get pod 'a;b' -o yaml");
+    put(
+        &member,
+        b"dash",
+        b"k8s\0\x0a\x05\x12\x03Pod\x12\x07\x0a\x05\x0a\x03-sx",
+    );
+    browser.evaluate("location.hash = '#keys/dash'");
+    browser.shows("kubectl get -o yaml -- pod -sx");
+    member.ctl_ok(&["del", "dash"]);
     // Keys that share no prefix, and a value that only looks like a Kubernetes object.
     member.ctl_ok(&["put", "--lease", lease, "other", "a"]);
     put(&member, b"broken", b"k8s\0\xff");

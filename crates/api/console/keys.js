@@ -134,7 +134,12 @@ function Value({ value, before, mode, view, fresh, children }) {
 const Kubernetes = ({ kind, version, name, namespace }) => html`<dl><dt>Kind</dt><dd>${kind} <small>${version}</small></dd><dt>Name</dt><dd>${name}</dd>
         ${namespace && html`<dt>Namespace</dt><dd>${namespace}</dd>`}</dl>
     <p class="quiet">The remaining fields use the Kubernetes storage format. To view them:</p>
-    <p><${Copy} text=${`kubectl get ${quoted(kind.toLowerCase())} ${quoted(name)}${namespace ? ` -n ${quoted(namespace)}` : ''} -o yaml`} /></p>`;
+    <p><${Copy} text=${kubectl([kind.toLowerCase(), name], namespace)} /></p>`;
+function kubectl(operands, namespace) {
+    const words = operands.map(quoted).join(' '), options = `${namespace ? `-n ${quoted(namespace)} ` : ''}-o yaml`;
+    // kubectl would take a name such as --kubeconfig=FILE for an option.
+    return `kubectl get ${operands.some(word => word.startsWith('-')) ? `${options} -- ${words}` : `${words} ${options}`}`;
+}
 /** One word for a shell: whoever wrote the value chose it. */
 const quoted = word => /^[\w.:@-]+$/.test(word) ? word : `'${shown(word).replaceAll("'", "'\\''")}'`;
 

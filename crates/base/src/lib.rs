@@ -13,5 +13,6 @@ pub mod pb;
 pub mod process;
 pub mod secrets;
 pub mod settings;
+pub mod terminal;
 pub mod threads;
 pub mod types;

@@ -11,6 +11,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::variables;
 use etcd_base::types::BoxError;
+use etcd_platform::diagnostic::shell_word;
 use etcd_platform::net::Url;
 
 #[derive(Parser)]
@@ -685,6 +686,12 @@ pub(super) fn metrics_url(text: &str) -> Result<String, BoxError> {
     let url = Url::parse(&url)?;
     url.address()?;
     Ok(url.to_string())
+}
+
+/// The option of `etcd cluster join` that replaces a member, for a shell.
+pub(super) fn replace_option(member: &str) -> String {
+    let separator = if member.starts_with('-') { '=' } else { ' ' };
+    format!("--replace{separator}{}", shell_word(member))
 }
 
 #[cfg(test)]

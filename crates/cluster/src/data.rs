@@ -14,7 +14,7 @@ use etcd_base::types::BoxError;
 use etcd_config::Config;
 use etcd_datadir::migration::{StoredMember, summarize, summarize_database};
 use etcd_pki::files::{self, FileAccess};
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::shell_path;
 use etcd_storage::store::StoreError;
 use etcd_storage::wal::{self, WalError};
 
@@ -71,8 +71,8 @@ pub(super) fn salvaged(config: &Config) -> Outcome<Option<StoredMember>> {
         _ => format!(
             "Recover on another member, or save what is readable with etcdutl snapshot save FILE --data-dir {} --wal-dir {} \
              --omit-damaged and restore that",
-            shell_word(&parent_of(&member_dir).to_string_lossy()),
-            shell_word(&wal_dir.to_string_lossy())
+            shell_path(parent_of(&member_dir)),
+            shell_path(&wal_dir)
         ),
     };
     // The WAL's own advice is to run the command that has just failed.

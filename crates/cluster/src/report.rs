@@ -9,7 +9,9 @@ use std::process::ExitCode;
 use serde_json::{Map, Value, json};
 
 use super::arguments::Format;
+use etcd_base::go::{escape_controls, escape_lines};
 use etcd_base::secrets::without_secrets;
+use etcd_base::terminal::{TextOutput, column_width};
 use etcd_base::types::BoxError;
 
 pub(super) struct Report {
@@ -29,14 +31,13 @@ struct Collected {
     last_wait: String,
 }
 
-/// Prints a line to standard error. Control characters are replaced, so that text from other hosts
-/// cannot control the terminal.
+/// Prints a line to standard error.
 pub(super) fn say(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{}", printable(&text.to_string()));
 }
 
 fn printable(text: &str) -> String {
-    without_secrets(text).replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
+    escape_lines(&*without_secrets(text)).into_owned()
 }
 
 impl Report {
@@ -101,20 +102,13 @@ impl Report {
         columns: [&str; N],
         rows: Vec<[Value; N]>,
     ) {
-        let cell = |value: &Value| {
-            value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned)
+        let cell = |value: &Value| match value.as_str() {
+            Some(text) => escape_controls(text).into_owned(),
+            None => value.to_string(),
         };
         let mut lines = vec![columns.map(str::to_uppercase)];
         lines.extend(rows.iter().map(|row| row.each_ref().map(cell)));
-        let width = |column: usize| {
-            lines
-                .iter()
-                .map(|line| line[column].len())
-                .max()
-                .unwrap_or(0)
-        };
+        let width = |column: usize| column_width(lines.iter().map(|line| &*line[column]));
         let widths: [usize; N] = std::array::from_fn(width);
         for line in &lines {
             let cells = line
@@ -164,7 +158,7 @@ impl Report {
                 format!("{result:#}\n")
             }
         };
-        let written = std::io::stdout().write_all(output.as_bytes());
+        let written = TextOutput::print(&output);
         match error.or_else(|| Some(format!("write the result: {}", written.err()?))) {
             Some(error) => {
                 say(format_args!("Error: {error}"));

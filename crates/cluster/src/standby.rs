@@ -80,10 +80,10 @@ pub(super) fn cost_of_leaving(host: &Host) -> String {
         && let Ok(own) = state.own()
     {
         let names = own.details.names.iter().filter(|name| !is_loopback(name));
-        options.extend(names.map(|name| format!(" --san {name}")));
+        options.extend(names.map(|name| format!(" --san {}", shell_word(name))));
     }
     if let Ok(Some(location)) = host.backup_location() {
-        options += &format!(" --backup-to {}", shell_word(&without_secrets(&location)));
+        options += &format!(" --backup-to {}", shell_word(&*without_secrets(&location)));
     }
     format!(
         "unlike end-drill, etcd cluster leave --force drops the standby's ID, the names in its certificates and its backups. \

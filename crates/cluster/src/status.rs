@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::data;
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
+use etcd_base::go::escape_controls;
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::Backup;
@@ -80,7 +81,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
         .iter()
         .filter(|it| it.is_learner && !it.awaits_promotion)
     {
-        let name = member_label(learner);
+        let name = escape_controls(&member_label(learner)).into_owned();
         host.report.line(match facts.learner_lag(learner.id) {
             Some((revisions, seconds)) => format!(
                 "Learner {name} is {} and {seconds} s behind.",

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::exit::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
+use etcd_base::go::escape_controls;
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 
 /// The result of examining a configuration.
@@ -48,12 +49,17 @@ impl Report {
     pub(super) fn problems_text(&self) -> String {
         let mut text = String::new();
         for problem in &self.problems {
-            let _ = writeln!(text, "{}: {}", level(problem), problem.text);
+            let _ = writeln!(
+                text,
+                "{}: {}",
+                level(problem),
+                escape_controls(&problem.text)
+            );
             if let Some(set_by) = problem.subject.set_by() {
-                let _ = writeln!(text, "  set by: {set_by}");
+                let _ = writeln!(text, "  set by: {}", escape_controls(set_by));
             }
             if let Some(fix) = &problem.fix {
-                let _ = writeln!(text, "  fix: {fix}");
+                let _ = writeln!(text, "  fix: {}", escape_controls(&fix.to_string()));
             }
         }
         let errors = self

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::facts::Facts;
 use etcd_base::go::GoDuration;
+use etcd_base::go::escape_controls;
 use etcd_base::pb::inspectpb::Backup;
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_core::backups::BackupTable;
@@ -33,7 +34,7 @@ pub(super) fn subject(backup: &Backup) -> String {
     } else {
         "continuous"
     };
-    format!("{kind} backup on {}", escaped(&backup.archiver))
+    format!("{kind} backup on {}", escape_controls(&backup.archiver))
 }
 
 fn lost(backup: &Backup, table: &BackupTable, facts: &Facts) -> Option<Diagnostic> {
@@ -100,7 +101,7 @@ fn verification(backup: &Backup) -> Option<Diagnostic> {
         let problem = format!(
             "its verification failed {} ago: {}",
             span(age),
-            escaped(error)
+            escape_controls(error)
         );
         let fix = Fix::citing(
             "on that host, see `{}`, remove the cause, and run `{}`",
@@ -214,7 +215,7 @@ fn problem(backup: &Backup, has_substitute: bool) -> String {
         text = format!("{text}; the archiver has not reported for {silence}");
     }
     if !backup.error.is_empty() {
-        text = format!("{text}; its last error: {}", escaped(&backup.error));
+        text = format!("{text}; its last error: {}", escape_controls(&backup.error));
     }
     text
 }
@@ -224,15 +225,6 @@ fn span(milliseconds: u64) -> GoDuration {
     GoDuration::from(Duration::from_secs(
         (milliseconds / 1000).min(u32::MAX.into()),
     ))
-}
-
-/// Escapes what a terminal would interpret or hide.
-pub(super) fn escaped(text: &str) -> String {
-    let characters = text.chars().map(|c| match c {
-        '"' | '\'' | '\\' => c.to_string(),
-        _ => c.escape_debug().to_string(),
-    });
-    characters.collect()
 }
 
 #[cfg(test)]
@@ -367,7 +359,7 @@ mod tests {
         let finding = found(&[backup]).remove(0);
         assert_eq!(
             finding.text,
-            r#"its newest recovery point is 1h2m3s old; the archiver has not reported for 1h2m3s; its last error: PUT "é": \u{1b}[2J\n\u{202e}"#
+            r#"its newest recovery point is 1h2m3s old; the archiver has not reported for 1h2m3s; its last error: PUT "é": \x1b[2J\n\u202e"#
         );
         assert!(
             finding

@@ -715,7 +715,7 @@ fn faults_of_settings() {
         }
         assert_eq!(
             diagnose(facts)[0].text,
-            r#"A differs: "1" on m1, m3; "2\u{1b}" on m2"#
+            r#"A differs: "1" on m1, m3; "2\x1b" on m2"#
         );
     });
     let unenforced = |facts: &mut Facts| {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::backups::escaped;
 use super::facts::Facts;
 use super::quorum::member_label;
+use etcd_base::go::escape_controls;
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
 pub(crate) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
@@ -34,16 +34,11 @@ fn differences(facts: &Facts) -> impl Iterator<Item = Diagnostic> {
         });
         let problem = format!("{name} differs: {}", Vec::from_iter(values).join("; "));
         let fix = if facts.is_enrolled() {
-            Fix::run(&[
-                "etcd",
-                "cluster",
-                "set",
-                &format!("{}=VALUE", escaped(name)),
-            ])
+            Fix::run(&["etcd", "cluster", "set", &format!("{name}=VALUE")])
         } else {
             "give all members the same value, and restart the changed ones one at a time".into()
         };
-        Diagnostic::warning(Code::SettingsDiffer, escaped(&problem))
+        Diagnostic::warning(Code::SettingsDiffer, escape_controls(&problem))
             .about(Subject::named("the members"))
             .with_fix(fix)
     })

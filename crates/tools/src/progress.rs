@@ -4,6 +4,7 @@
 //! successive frames on a single line. Drop the [`Shown`] before printing anything else to the
 //! terminal.
 
+use etcd_base::go::escape_controls;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,7 +95,7 @@ impl Shown {
     /// Updates the message.
     pub(crate) fn say(&self, message: impl FnOnce() -> String) {
         if let Some(bar) = &self.0 {
-            bar.set_message(message());
+            bar.set_message(escape_controls(&message()).into_owned());
         }
     }
 }
@@ -119,7 +120,7 @@ pub(crate) fn bytes(total: u64) -> Shown {
 pub(crate) fn spinner(message: impl Into<String>) -> Shown {
     Shown(on_terminal(|| {
         let bar = ProgressBar::new_spinner().with_style(style("{spinner} {msg} {elapsed}"));
-        bar.set_message(message.into());
+        bar.set_message(escape_controls(&message.into()).into_owned());
         // Show it even if the work finishes before the first tick.
         bar.tick();
         bar.enable_steady_tick(Duration::from_millis(200));

@@ -15,13 +15,14 @@ use bytes::Bytes;
 use tempfile::{Builder, TempDir};
 use tokio_util::sync::CancellationToken;
 
-use super::error::{AccessError, LocationError, StorageError, escaped};
+use super::error::{AccessError, LocationError, StorageError};
 use super::interface::Storage;
 use super::known_directory::KnownDirectory;
 use super::root_squash::AsOwner;
 use crate::local_file;
 use crate::name::is_timeline;
 use etcd_base::disk::sync_parent;
+use etcd_base::go::escape_controls;
 
 /// A directory that the file system creates itself.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -253,7 +254,7 @@ async fn on_a_thread<T: Send + 'static>(
 }
 
 fn named(path: &Path, error: &io::Error) -> io::Error {
-    let path = escaped(&path.to_string_lossy());
+    let path = escape_controls(path.as_os_str().as_encoded_bytes());
     io::Error::new(error.kind(), format!("{path}: {error}"))
 }
 
@@ -527,7 +528,7 @@ mod tests {
             let Err(StorageError::Unavailable(text)) = archive.list().await else {
                 panic!("{link} was left out");
             };
-            assert!(text.to_string().contains(&escaped(link)), "{text}");
+            assert!(text.to_string().contains(&*escape_controls(link)), "{text}");
         }
     }
 

@@ -9,7 +9,8 @@ use jiff::SignedDuration;
 
 use super::response::ErrorResponse;
 use crate::encryption::DecryptionError;
-use etcd_platform::diagnostic::shell_word;
+use etcd_base::go::escape_controls;
+use etcd_platform::diagnostic::shell_path;
 use etcd_platform::tls::TlsError;
 
 /// Why an operation failed, by what that says about the file.
@@ -66,17 +67,13 @@ pub struct VanishedLocation {
 
 impl fmt::Display for VanishedLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let directory = escaped(&self.directory.to_string_lossy());
+        let directory = escape_controls(self.directory.as_os_str().as_encoded_bytes());
         write!(
             f,
             "the backups in {directory} have vanished: mount their file system. If they have moved or are gone for good, "
         )?;
         if let Some(record) = &self.record {
-            write!(
-                f,
-                "run rm {} and ",
-                escaped(&shell_word(&record.to_string_lossy()))
-            )?;
+            write!(f, "run rm {} and ", shell_path(record))?;
         }
         write!(f, "restart the service, or repeat the command")
     }
@@ -89,7 +86,7 @@ pub enum LocationError {
     Empty,
     #[error(
         "{}: specify a directory, or a URL that begins with s3://, gs:// or az://",
-        escaped(url)
+        escape_controls(url)
     )]
     UnknownScheme { url: String },
     #[error("the location must be an s3://, gs:// or az:// URL")]
@@ -100,7 +97,7 @@ pub enum LocationError {
 
 /// A failure of one bucket.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", escaped(&format!("{url}: {problem}")))]
+#[error("{}", escape_controls(&format!("{url}: {problem}")))]
 pub struct BucketError {
     /// Without secrets.
     pub(super) url: String,
@@ -289,17 +286,4 @@ fn advice(response: &ErrorResponse, remedies: &Remedies) -> String {
         _ => "the object store refused the request",
     };
     advice.to_owned()
-}
-
-/// Escapes control characters, so that names and a store's messages stay on one line and cannot
-/// drive a terminal.
-pub(super) fn escaped(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '"' | '\'' | '\\' => shown.push(c),
-            _ => shown.extend(c.escape_debug()),
-        }
-    }
-    shown
 }

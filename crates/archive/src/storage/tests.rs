@@ -435,7 +435,7 @@ async fn errors_have_the_stores_message_and_only_transient_ones_are_retried() {
                 "{text}"
             );
             assert!(text.contains(said) && text.contains(code), "{text}");
-            assert!(text.contains(r"it's \u{1b}[2J\n*** https://h/ é"), "{text}");
+            assert!(text.contains(r"it's \x1b[2J\n*** https://h/ é"), "{text}");
             assert!(text.chars().count() < 800, "{text}");
         }
         let notices = store.notices();

@@ -16,7 +16,7 @@ mod size;
 pub use csv::{UnbalancedQuote, parse_csv};
 pub use duration::{DurationError, GoDuration, parse_duration, parse_duration_with_days};
 pub use number::{NumberError, parse_bool, parse_int, parse_uint, push_float};
-pub use quote::{escape, escape_controls, quote, unquote_prefix};
+pub use quote::{escape, escape_controls, escape_lines, quote, unquote_prefix};
 pub use size::HumanBytes;
 
 /// The text of a system error in lower case without its number, for example

@@ -32,10 +32,36 @@ pub fn escape(text: &[u8]) -> String {
 /// Text that is safe to print on one line of a terminal. Printable text is unchanged, quotes and
 /// backslashes included; everything else, such as control characters, bidi controls and invalid
 /// UTF-8, is escaped as by [`quote`].
-pub fn escape_controls(text: &[u8]) -> Cow<'_, str> {
+pub fn escape_controls(text: &(impl AsRef<[u8]> + ?Sized)) -> Cow<'_, str> {
     let is_plain = |c: char| matches!(c, ' '..='~') || (!c.is_ascii() && is_printable(c));
+    escape_unless(text.as_ref(), is_plain, push_char)
+}
+
+/// Like [`escape_controls`], for whole lines and values: line feeds and tabs remain, and so do the
+/// spaces and joiners of other scripts. JSON keeps its meaning.
+pub fn escape_lines(text: &(impl AsRef<[u8]> + ?Sized)) -> Cow<'_, str> {
+    let is_plain = |c: char| match c {
+        '\n' | '\t' => true,
+        // Bidi controls.
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            false
+        }
+        _ => !c.is_control(),
+    };
+    escape_unless(text.as_ref(), is_plain, |out, c| match c {
+        // JSON may contain it, and has no `\x`.
+        '\x7f' => out.push_str("\\u007f"),
+        _ => push_char(out, c),
+    })
+}
+
+fn escape_unless(
+    text: &[u8],
+    is_plain: impl Fn(char) -> bool,
+    escape: fn(&mut String, char),
+) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(text)
-        && text.chars().all(is_plain)
+        && text.chars().all(&is_plain)
     {
         return Cow::Borrowed(text);
     }
@@ -45,7 +71,7 @@ pub fn escape_controls(text: &[u8]) -> Cow<'_, str> {
             if is_plain(c) {
                 out.push(c)
             } else {
-                push_char(&mut out, c)
+                escape(&mut out, c)
             }
         }
         for byte in chunk.invalid() {
@@ -175,6 +201,17 @@ mod tests {
         assert_eq!(
             escape_controls(b"\"\x1b[31m\n\x7f\xc2\x9b\xe2\x80\xae\xff"),
             r#""\x1b[31m\n\x7f\u009b\u202e\xff"#
+        );
+    }
+
+    #[test]
+    fn lines_keep_their_layout_and_json_stays_json() {
+        let plain = "a\tb\n\u{3000}\u{200d}\\";
+        assert_eq!(escape_lines(plain), plain);
+        assert_eq!(escape_lines(b"\x1b[2J\r\xff"), r"\x1b[2J\r\xff");
+        assert_eq!(
+            escape_lines("\"\x7f\u{9b}\u{202e}\""),
+            r#""\u007f\u009b\u202e""#
         );
     }
 

@@ -373,7 +373,7 @@ async fn check_owner(
          etcd cluster init without --backup-to, then etcd cluster restore --from {}, then this command",
         newest.id.cluster_id,
         local(ends),
-        shell_word(&location)
+        shell_word(&*location)
     )
     .into())
 }

@@ -14,7 +14,7 @@ use etcd_base::go::quote;
 use etcd_base::pb::authpb::{Permission, permission};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::prefix_end;
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::{shell_operands, shell_word};
 
 /// A record's name is this and the application's name, which cannot contain a colon.
 const RECORD: &str = "etcd-ansible:granted:";
@@ -46,7 +46,7 @@ pub(super) async fn require_no_others(
         };
         Err(format!("{name} would keep {what}: remove that with etcdctl {remedy}{other}").into())
     };
-    let revoke_role = |role: &str| format!("user revoke-role {name} {role}");
+    let revoke_role = |role: &str| format!("user revoke-role {}", shell_operands(&[name, role]));
     if roles.iter().any(|it| it == "root") {
         return reject("full access", revoke_role("root"));
     }
@@ -57,8 +57,7 @@ pub(super) async fn require_no_others(
     for role in roles.iter().filter(|it| *it != name) {
         let granted = api.permissions_of(role).await?.unwrap_or_default();
         if let Some(other) = granted.iter().find(|it| !is_within(it, wanted)) {
-            let role = shell_word(role);
-            return reject(&access(other), revoke_role(&role));
+            return reject(&access(other), revoke_role(role));
         }
     }
     // This role may be left from a deleted user.
@@ -68,13 +67,13 @@ pub(super) async fn require_no_others(
         return Ok(());
     };
     let what = Vec::from_iter(others.iter().map(|it| access(it))).join(", and ");
-    let key = shell_word(&String::from_utf8_lossy(&first.key));
+    let key = shell_word(&first.key);
     let end = &first.range_end;
     let range = match &end[..] {
         [] => format!("-- {key}"),
         _ if *end == prefix_end(&first.key) => format!("--prefix -- {key}"),
         [0] => format!("--from-key -- {key}"),
-        _ => format!("-- {key} {}", shell_word(&String::from_utf8_lossy(end))),
+        _ => format!("-- {key} {}", shell_word(end)),
     };
     let more = if others.len() > 1 { " and so on" } else { "" };
     reject(
@@ -217,8 +216,9 @@ async fn forget(host: &Host, api: &Api<'_>, name: &str) -> Outcome {
     });
     host.step(format!("forget the application {name}"), delete)
         .await?;
+    let word = shell_operands(&[name]);
     host.report.note(format!(
-        "{name} is not in the inventory. Its user and certificates remain until you run etcd cert revoke {name} and etcdctl user delete {name}"
+        "{name} is not in the inventory. Its user and certificates remain until you run etcd cert revoke {word} and etcdctl user delete {word}"
     ));
     Ok(())
 }

@@ -9,7 +9,7 @@ use nix::unistd::{User, getgrouplist};
 use super::service::MEMBER;
 use super::{Host, Outcome};
 use etcd_config::replacement::Installation;
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::{shell_path, shell_word};
 
 impl Host {
     /// Fails if the member's user could not reach its certificates, as below the `/etc/etcd` of a
@@ -42,7 +42,7 @@ impl Host {
             test.args(["test", "!", "-x"]).arg(parent);
             if test.output().is_ok_and(|it| it.status.success()) {
                 let name = shell_word(&user.name);
-                let path = shell_word(&parent.to_string_lossy());
+                let path = shell_path(parent);
                 return Err(format!(
                     "the member's user {name} cannot enter {path}, where its certificates will be: run chgrp {name} {path} && chmod g+x {path}"
                 )

@@ -1,5 +1,6 @@
 //! Drives systemd through `systemctl`.
 
+use etcd_platform::diagnostic::shell_word;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -238,7 +239,10 @@ impl Host {
                 // A failed query must not end the wait for a job that may still succeed.
                 let status = property(unit, "StatusText").await.unwrap_or_default();
                 if !wait.has_progress(Instant::now(), &status, self.long_timeout()) {
-                    return format!("it is still starting ({status}): see systemctl status {unit}");
+                    return format!(
+                        "it is still starting ({status}): see systemctl status {}",
+                        shell_word(unit)
+                    );
                 }
             }
         };
@@ -287,8 +291,9 @@ impl Host {
             || wait.is_over(Instant::now(), start, self.long_timeout(), self.timeout())
         {
             return Err(format!(
-                "{unit} is {state} ({status}): see journalctl -u {unit}, then repeat this command{}",
-journal(unit).await
+                "{unit} is {state} ({status}): see journalctl -u {}, then repeat this command{}",
+                shell_word(unit),
+                journal(unit).await
             )
             .into());
         }

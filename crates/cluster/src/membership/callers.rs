@@ -17,6 +17,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::rustls::{self, ServerConfig};
 
+use crate::arguments::replace_option;
 use crate::data;
 use crate::host::network::listen;
 use crate::host::service::{self, MEMBER, systemctl};
@@ -74,8 +75,8 @@ pub(super) async fn reject(
     };
     Err(format!(
         "a member at {caller} is calling {address}, so this host belongs to a running cluster. To rejoin it, run etcd cluster invite \
-         on a member, and then here: etcd cluster join - <<< TOKEN --replace {}. To found a second, empty cluster deliberately, pass --new-cluster",
-        own.name
+         on a member, and then here: etcd cluster join - <<< TOKEN {}. To found a second, empty cluster deliberately, pass --new-cluster",
+        replace_option(&own.name)
     )
     .into())
 }

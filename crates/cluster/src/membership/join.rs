@@ -2,6 +2,7 @@
 
 use crate::api::{self, Api, deadline, label};
 use crate::arguments::Join;
+use crate::arguments::replace_option;
 use crate::backup::ArchiveRequest;
 use crate::backup::archiving::{Archiving, ArchivingHost};
 use crate::cert::enrollment::{Enrollment, Inviter, contact, judge};
@@ -394,11 +395,12 @@ fn find_replaced<'a>(
             .any(|url| authority_of(url) == own.peer_address)
         {
             let address = &own.peer_address;
-            return Err(format!("member {name} has the address {address}: correct --address, or pass --replace {name} if it is dead").into());
+            return Err(format!("member {name} has the address {address}: correct --address, or pass {} if it is dead", replace_option(&name)).into());
         }
         if member.name == own.name {
             return Err(format!(
-                "a member is already named {name}: pass --name, or --replace {name} if it is dead"
+                "a member is already named {name}: pass --name, or {} if it is dead",
+                replace_option(&name)
             )
             .into());
         }
@@ -481,7 +483,7 @@ async fn preflight(
         }
         for urls in [&member.peer_urls, &member.client_urls] {
             reach(urls).await.map_err(|error| {
-                format!("cannot connect to member {name} ({error}): open that port, or pass --replace {name} if it is dead")
+                format!("cannot connect to member {name} ({error}): open that port, or pass {} if it is dead", replace_option(&name))
             })?;
         }
         if address != inviter.address {

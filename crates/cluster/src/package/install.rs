@@ -7,6 +7,7 @@ use etcd_base::disk::RealDisk;
 use etcd_config::replacement::{DROP_IN, Installation, VENDOR_UNIT, carry_over};
 use etcd_config::{Config, SETTINGS_FILE};
 use etcd_datadir::migration::{self, Found};
+use etcd_platform::diagnostic::shell_word;
 use etcd_storage::store::{Store, database_path};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -232,7 +233,10 @@ fn defer(host: &Host, unit: &str, reason: impl std::fmt::Display) -> Outcome {
 fn later(unit: &str) -> String {
     match unit {
         MEMBER => "Later, run: etcd cluster ok-to-stop && systemctl restart etcd".to_owned(),
-        _ => format!("When its cluster can spare it, run: systemctl restart {unit}"),
+        _ => format!(
+            "When its cluster can spare it, run: systemctl restart {}",
+            shell_word(unit)
+        ),
     }
 }
 
@@ -448,7 +452,8 @@ async fn invoke(host: &Host, verb: &str, unit: &str, is_waited_for: bool) -> Out
         if !is_waited_for {
             systemctl(&[verb, "--no-block", unit]).await?;
             host.report.note(format!(
-                "{unit} is ready once a majority of its cluster runs; see systemctl status {unit}"
+                "{unit} is ready once a majority of its cluster runs; see systemctl status {}",
+                shell_word(unit)
             ));
         } else if let Err(error) = host.run_job(verb, unit).await {
             return Err(format!("{error}{}", service::journal(unit).await).into());

@@ -8,6 +8,7 @@ use etcd_base::disk::RealDisk;
 use etcd_config::Config;
 use etcd_config::replacement::{Installation, Invocation, Service};
 use etcd_config::table::OPTIONS;
+use etcd_platform::diagnostic::shell_path;
 use etcd_storage::store::{database_path, locate};
 use procfs::process::{FDTarget, Process};
 
@@ -162,7 +163,7 @@ pub(super) fn require_persistence(service: &Service) -> Outcome {
                  replace the member. For a single one, run etcdctl snapshot save, stop it, and run etcdutl snapshot restore \
                  --data-dir {} with its name, peer URL and WAL directory, as its user",
                 path.display(),
-                service.config.member.data_dir.display()
+                shell_path(&service.config.member.data_dir)
             )
             .into());
         }

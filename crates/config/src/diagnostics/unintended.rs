@@ -14,8 +14,9 @@ use crate::settings::{Origin, Settings};
 use crate::sources::{Sources, lookup};
 use crate::table::OPTIONS;
 use crate::value::Value;
+use etcd_base::go::quote;
 use etcd_base::secrets::without_secrets;
-use etcd_platform::diagnostic::{Code, Diagnostic, Subject};
+use etcd_platform::diagnostic::{Code, Diagnostic, Subject, shell_word};
 
 /// Words in front of an assignment in scripts and units.
 const PREFIXES: [&str; 6] = [
@@ -188,6 +189,7 @@ fn quoted(value: &str) -> String {
     let is_quoted =
         value.len() > 1 && value.starts_with(['"', '\'']) && value.ends_with(&value[..1]);
     match value.contains([' ', '#', '\'', '"']) && !is_quoted {
+        true if value.contains('"') && value.contains('\'') => quote(value),
         true if value.contains('"') => format!("'{value}'"),
         true => format!("\"{value}\""),
         false => value.to_owned(),
@@ -270,7 +272,7 @@ fn suspicious_value(option: &Opt, value: &str, origin: &Origin) -> Option<(Strin
             option.file_path().unwrap_or(name),
             quoted(value)
         ),
-        _ => format!("write --{name}={}", quoted(value)),
+        _ => format!("write --{name}={}", shell_word(value)),
     };
     if without_secrets(value) != value && name != "discovery-proxy" {
         return Some(if value.contains("://") {

@@ -7,6 +7,7 @@ use super::witness::store::WitnessSettings;
 use crate::node::startup::bootstrap::Bootstrap;
 use etcd_base::pb::inspectpb::Setting;
 pub use etcd_base::settings::{AutoCompaction, AutoRepair, Identity, MEMORY_BUDGET_BYTES_MIN};
+use etcd_platform::diagnostic::shell_command;
 use etcd_platform::net::HttpOptions;
 use etcd_storage::wal;
 
@@ -113,6 +114,20 @@ impl Default for Logins {
 }
 
 impl Settings {
+    /// The command that gives this member a new ID.
+    pub(crate) fn replace_command(&self) -> String {
+        let (name, urls) = (
+            &*self.name,
+            format!("--peer-urls={}", self.peer_urls.join(",")),
+        );
+        let arguments = if name.starts_with('-') {
+            shell_command(&[&*urls, "--", name, name])
+        } else {
+            shell_command(&[name, name, &urls])
+        };
+        format!("etcdctl member replace {arguments}")
+    }
+
     pub(crate) fn wal_options(&self) -> wal::Options {
         wal::Options {
             segment_bytes: self.wal_segment_bytes,

@@ -11,9 +11,11 @@ mod shell;
 use std::fmt;
 
 use crate::logging::Line;
+use etcd_base::go::escape_controls;
+
 pub use code::{Code, Urgency};
 pub use fix::{Fix, FixStep};
-pub use shell::{shell_command, shell_word};
+pub use shell::{shell_command, shell_operands, shell_path, shell_word};
 
 /// A mistake, a failure or a risk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,17 +152,13 @@ impl Diagnostic {
 impl fmt::Display for Diagnostic {
     /// One line, with the subject and the fix.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Subject::Cluster | Subject::Named(_) = self.subject {
-            write!(f, "{}: ", self.subject)?;
-        }
-        f.write_str(&self.text)?;
-        if let Some(set_by) = self.subject.set_by() {
-            write!(f, "; set by {set_by}")?;
-        }
-        match &self.fix {
-            Some(fix) => write!(f, "; {fix}"),
-            None => Ok(()),
-        }
+        let mut line = match self.subject {
+            Subject::Cluster | Subject::Named(_) => format!("{}: {}", self.subject, self.text),
+            _ => self.text.clone(),
+        };
+        line.extend(self.subject.set_by().map(|it| format!("; set by {it}")));
+        line.extend(self.fix.iter().map(|fix| format!("; {fix}")));
+        f.write_str(&escape_controls(&line))
     }
 }
 

@@ -6,6 +6,7 @@ use jiff::tz::TimeZone;
 
 use super::line::{FieldValue, Line};
 use super::options::Format;
+use etcd_base::go::{escape_controls, escape_lines};
 use etcd_base::secrets::without_secrets;
 
 /// zap's time format: microseconds, then `Z` or an offset without a colon.
@@ -85,7 +86,7 @@ impl Encoder {
         text.push('\t');
         text.push_str(&line.caller());
         text.push('\t');
-        text.push_str(&without_secrets(&line.message));
+        text.push_str(&escape_controls(&*without_secrets(&line.message)));
         for (at, (name, value)) in line.fields.iter().enumerate() {
             text.push_str(if at == 0 { "\t{" } else { ", " });
             push_text(text, name);
@@ -111,7 +112,8 @@ impl Encoder {
 
 fn push_text(out: &mut String, text: &str) {
     // Serializing a string does not fail.
-    out.push_str(&serde_json::to_string(&without_secrets(text)).unwrap_or_default());
+    let json = serde_json::to_string(&without_secrets(text)).unwrap_or_default();
+    out.push_str(&escape_lines(&json));
 }
 
 fn push_value(out: &mut String, value: &FieldValue, comma: &str) {
@@ -180,7 +182,7 @@ mod tests {
             concat!(
                 r#"{"level":"warn","ts":"2023-11-14T22:13:20.000042Z","logger":"raft","#,
                 r#""caller":"raft/core.rs:3","msg":"a \"b\"\n","number":7,"#,
-                "\"text\":\"x<y\u{7f}é\",\"yes\":true,\"ratio\":0.5,",
+                "\"text\":\"x<y\\u007fé\",\"yes\":true,\"ratio\":0.5,",
                 r#""urls":["http://a","http://b"]}"#,
                 "\n"
             )
@@ -199,7 +201,7 @@ mod tests {
                     ..line()
                 }
             ),
-            "2023-11-15T00:13:20.000042+0200\twarn\traft/core.rs:3\ta \"b\"\n\n"
+            "2023-11-15T00:13:20.000042+0200\twarn\traft/core.rs:3\ta \"b\"\\n\n"
         );
         let seconds = Encoder {
             zone: zone.clone(),

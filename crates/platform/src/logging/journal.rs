@@ -24,6 +24,7 @@ use nix::sys::stat::fstat;
 use super::encode::Encoder;
 use super::line::{FieldValue, Line};
 use super::options::Format;
+use etcd_base::go::escape_lines;
 use etcd_base::go::os_error_text;
 use etcd_base::secrets::without_secrets;
 
@@ -185,6 +186,8 @@ fn field_name(name: &str) -> String {
 /// Values that contain a line feed are preceded by their length.
 fn push_field(out: &mut Vec<u8>, name: &str, value: &str) {
     let value = without_secrets(value);
+    // journalctl would hide the whole field because of one control character.
+    let value = escape_lines(&*value);
     out.extend_from_slice(name.as_bytes());
     if value.contains('\n') {
         out.push(b'\n');

@@ -6,6 +6,7 @@ use std::panic::Location;
 use std::time::SystemTime;
 
 use super::level::Level;
+use etcd_base::go::{escape_controls, quote};
 
 /// The value of a field, with its JSON type.
 #[derive(Clone, Debug, PartialEq)]
@@ -151,14 +152,14 @@ impl Line {
 impl fmt::Display for Line {
     /// Message and fields for people: `msg key=value key="two words"`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)?;
+        f.write_str(&escape_controls(&*self.message))?;
         for (name, value) in &self.fields {
             let value = value.to_string();
-            let bare = |c: char| !c.is_whitespace() && c != '"';
-            if !value.is_empty() && value.chars().all(bare) {
+            if !value.is_empty() && !value.contains([' ', '"']) && escape_controls(&value) == value
+            {
                 write!(f, " {name}={value}")?;
             } else {
-                write!(f, " {name}={value:?}")?;
+                write!(f, " {name}={}", quote(value))?;
             }
         }
         Ok(())

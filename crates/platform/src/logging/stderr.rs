@@ -107,8 +107,7 @@ impl Logger {
             }
             Style::Console if !is_terminal => Encoder::to_the_second(),
             _ => {
-                let text = without_secrets(&line.to_string()).replace(char::is_control, "\u{fffd}");
-                return format!("{}: {text}\n", line.level);
+                return format!("{}: {}\n", line.level, without_secrets(&line.to_string()));
             }
         };
         let mut text = String::new();
@@ -124,7 +123,7 @@ mod tests {
     #[test]
     fn a_terminal_gets_no_location_and_no_control_characters() {
         let line = || Line::error("it\x1b failed").with("attempt", 0);
-        let expected = "error: it\u{fffd} failed attempt=0\n";
+        let expected = "error: it\\x1b failed attempt=0\n";
         for style in [Style::Json, Style::Console, Style::Brief] {
             assert_eq!(Logger::new(style).text(line(), true), expected);
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use sd_notify::NotifyState;
 
+use etcd_base::go::escape_controls;
 use etcd_base::secrets::without_secrets;
 
 /// systemd discards a notification of more than 4,096 bytes, together with its `READY=1`.
@@ -52,7 +53,8 @@ fn notify_abstract(name: &[u8], states: &[NotifyState<'_>]) -> io::Result<()> {
 /// A status that systemd accepts. After a line feed, it would read the rest as another
 /// notification.
 fn status_line(text: &str) -> String {
-    let mut line = without_secrets(text).replace(char::is_control, " ");
+    let mut line = without_secrets(text).replace(['\n', '\r', '\t'], " ");
+    line = escape_controls(&line).into_owned();
     if line.len() > STATUS_BYTES_MAX {
         while line.len() > STATUS_BYTES_MAX {
             line.pop();

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use crate::diagnostic::shell_word;
+use crate::diagnostic::shell_path;
 
 /// What is wrong with a file, and the line in which it is.
 ///
@@ -71,7 +71,7 @@ impl PemDefect {
         let name = file_name(file);
         let line = self.line.map(|line| format!(", line {line}"));
         let line = line.unwrap_or_default();
-        let command = |text: &str, tool: &str| format!("{text}: {tool} {}", shell_word(&name));
+        let command = |text: &str, tool: &str| format!("{text}: {tool} {}", shell_path(&name));
         let cause = match self.cause {
             Cause::Empty => "the file is empty".to_owned(),
             // With its dashes, the log would conceal the word as the start of a key.

@@ -11,6 +11,7 @@ use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt;
 
 use crate::print::eprint;
+use etcd_base::go::escape_lines;
 use etcd_base::secrets::without_secrets;
 
 const NAME: &str = "etcd-backup";
@@ -71,6 +72,7 @@ pub(super) fn line(level: Level, text: impl Display) {
     }
     let text = text.to_string();
     let text = without_secrets(&text);
+    let text = escape_lines(&*text);
     let is_direct = USES_SOCKET.load(Ordering::Relaxed);
     // The prefixes of sd-daemon(3).
     let priority = match level {

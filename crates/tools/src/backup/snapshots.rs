@@ -28,6 +28,7 @@ use crate::scratch::{private_scratch, remove_on_signal};
 use etcd_archive::storage::ScratchDirectory;
 use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, PathError, require_headroom};
 use etcd_base::disk::parent_of;
+use etcd_base::go::escape_controls;
 use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_cli::exit::Failure;
 use etcd_platform::logging::Logger;
@@ -81,7 +82,7 @@ impl SnapshotRun<'_> {
         } else {
             prune(&path, settings.retention)?
         };
-        let path = path.display();
+        let path = escape_controls(path.as_os_str().as_encoded_bytes());
         writeln!(io::stdout(), "saved {path}: revision {revision}; {summary}")?;
         if let Some(name) = plaintext {
             let directory = directory.clone();

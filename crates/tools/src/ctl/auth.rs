@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{get, role};
 use crate::global::GlobalFlags;
 use crate::print;
-use etcd_base::go::quote;
+use etcd_base::go::{escape_controls, quote};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -127,6 +127,7 @@ async fn explain(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, _) = invocation.connect().await?;
     let request = pb::AuthUserGetRequest { name: user.clone() };
     let names = client.user_get(request, deadline).await?.roles;
+    let user = escape_controls(&user);
     if names.iter().any(|role| role == auth::ROOT) {
         return print::say(format!("{user} may do everything: it has the role root"));
     }
@@ -149,6 +150,7 @@ async fn explain(mut invocation: Invocation) -> Result<(), Failure> {
         for (role, permission) in explanation.permissions {
             let kind = permission.perm_type().as_str_name();
             let range = range_text(&permission.key, &permission.range_end);
+            let role = escape_controls(role);
             print::say(format!("    role {role}: {kind} {range}"))?;
         }
     }

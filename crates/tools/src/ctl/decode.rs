@@ -1,7 +1,7 @@
 //! Values in readable form, and their differences. JSON is indented; protobuf values of Kubernetes
 //! are shown with kind, metadata and numbered fields; other bytes are quoted.
 
-use etcd_base::go::{escape_controls, quote};
+use etcd_base::go::{escape_controls, escape_lines, quote};
 use etcd_base::pb::{EncodedField, KeyValue};
 use prost::Message;
 use serde::de::IgnoredAny;
@@ -120,14 +120,6 @@ fn indented(json: &str) -> String {
         if std::mem::take(&mut is_open) != is_end {
             new_line(&mut out, depth);
         }
-        if is_control(c) {
-            out.extend(
-                c.encode_utf16(&mut [0; 2])
-                    .iter()
-                    .map(|unit| format!("\\u{unit:04x}")),
-            );
-            continue;
-        }
         out.push(c);
         match c {
             '"' => is_string = !is_string,
@@ -139,19 +131,13 @@ fn indented(json: &str) -> String {
             _ => {}
         }
     }
-    out + "\n"
-}
-
-/// Control characters and bidi controls, except those that lay out a value of several lines.
-fn is_control(c: char) -> bool {
-    let is_bidi = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    is_bidi || (c.is_control() && c != '\n' && c != '\t')
+    escape_lines(&out).into_owned() + "\n"
 }
 
 /// Valid text unchanged, other bytes quoted.
 fn plain(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(is_control) => text.to_owned(),
+        Ok(text) if escape_lines(text) == text => text.to_owned(),
         _ => quote(bytes),
     }
 }

@@ -1,6 +1,6 @@
 //! `history`: prints the changes of keys as it reads them.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -19,6 +19,7 @@ use crate::recovery_flags::{FROM, TIMELINE};
 use etcd_archive::{ChangeCoverage, ChangeQuery, KeyChange, Moment, Period, at_millisecond};
 use etcd_base::go::{escape_controls, quote};
 use etcd_base::pb::KeyValueFields;
+use etcd_base::terminal::TextOutput;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Flags, Invocation};
 
@@ -89,13 +90,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let source =
         PastSource::open(&invocation, &location, Interruption::EndsProcess, connect).await?;
 
-    // A terminal gets each line at once, because a replay can take long between two.
-    let capacity = if io::IsTerminal::is_terminal(&io::stdout()) {
-        0
-    } else {
-        1 << 16
-    };
-    let mut out = BufWriter::with_capacity(capacity, io::stdout().lock());
+    let mut out = TextOutput::lock();
     let (mut count, mut omitted) = (0_u64, false);
     let mut print = |change: KeyChange| {
         if only_deleted && change.pair.is_some() {

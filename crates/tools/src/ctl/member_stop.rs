@@ -8,6 +8,7 @@ use super::doctor::collect::collect;
 use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Display, Out, Printable, Printed, eprint};
+use etcd_base::go::escape_controls;
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_doctor::{Facts, StopVerdict, member_label};
@@ -54,7 +55,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             return reported(verdict.ok);
         }
         if shown != verdict.reason {
-            eprint(format_args!("Waiting: {}", verdict.reason));
+            eprint(format_args!(
+                "Waiting: {}",
+                escape_controls(&verdict.reason)
+            ));
             shown = verdict.reason;
         }
         tokio::time::sleep(POLL).await;
@@ -147,14 +151,12 @@ impl Printable for Verdict {
         } else {
             self.members.join(", ")
         };
-        if self.ok {
-            return Ok(writeln!(out, "It is safe to stop {members}")?);
-        }
-        Ok(writeln!(
-            out,
-            "It is not safe to stop {members}: {}",
-            self.reason
-        )?)
+        let line = if self.ok {
+            format!("It is safe to stop {members}")
+        } else {
+            format!("It is not safe to stop {members}: {}", self.reason)
+        };
+        Ok(writeln!(out, "{}", escape_controls(&line))?)
     }
 
     fn json(&self, out: &mut String, _: bool) -> Printed {

@@ -32,8 +32,9 @@ use etcd_base::pb::schema;
 use etcd_cli::exit::{Failure, code};
 
 use clap::ValueEnum;
+use etcd_base::terminal::TextOutput;
 pub(crate) use etcd_cli::{emit, eprint, say};
-use std::io::{BufWriter, Write};
+use std::io::Write;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -73,6 +74,11 @@ pub(crate) trait Printable {
             writeln!(out, "{}", row.join(", "))?;
         }
         Ok(())
+    }
+
+    /// Whether [`Self::simple`] has control sequences of its own, and so escapes all names itself.
+    fn is_styled(&self) -> bool {
+        false
     }
 
     /// [`Format::Json`] without the line ending.
@@ -134,8 +140,9 @@ impl Printable for Done {
 
 impl Display {
     pub(crate) fn show(&self, response: &impl Printable) -> Result<(), Failure> {
-        let mut out = BufWriter::with_capacity(64 * 1024, std::io::stdout().lock());
+        let mut out = TextOutput::lock();
         let printed = match self.format {
+            Format::Simple if response.is_styled() => response.simple(out.unescaped(), self),
             Format::Simple => response.simple(&mut out, self),
             Format::Fields => response.fields(&mut out, self.hex),
             Format::Table => match response.titles() {
@@ -150,7 +157,7 @@ impl Display {
                 })
             }
             Format::Protobuf => match response.encoded() {
-                Some((_, bytes)) => out.write_all(&bytes).map_err(PrintError::from),
+                Some((_, bytes)) => out.unescaped().write_all(&bytes).map_err(PrintError::from),
                 None => Err(PrintError::Unsupported),
             },
         };

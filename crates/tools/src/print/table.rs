@@ -1,19 +1,21 @@
 //! Tables: a centred header in capitals and right-aligned rows without rules between them.
 
 use super::output::{Out, Printed};
+use etcd_base::go::escape_controls;
+use etcd_base::terminal::column_width;
 
 pub(super) fn draw(out: Out<'_>, titles: &[&str], rows: &[Vec<String>]) -> Printed {
     let titles = titles
         .iter()
         .map(|title| title.replace('_', " ").to_uppercase());
     let titles: Vec<_> = titles.collect();
+    let escaped = |row: &Vec<String>| {
+        Vec::from_iter(row.iter().map(|it| escape_controls(it.trim()).into_owned()))
+    };
+    let rows = Vec::from_iter(rows.iter().map(escaped));
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
-        let cells = cells.chain([&titles[column]]);
-        cells
-            .map(|cell| cell.trim().chars().count())
-            .max()
-            .unwrap_or_default()
+        column_width(cells.chain([&titles[column]]).map(String::as_str))
     };
     let widths: Vec<usize> = (0..titles.len()).map(width).collect();
     let rule = || widths.iter().map(|width| "─".repeat(width + 2)).collect();
@@ -31,7 +33,7 @@ pub(super) fn draw(out: Out<'_>, titles: &[&str], rows: &[Vec<String>]) -> Print
     }
     for row in rows {
         let cells = row.iter().zip(&widths);
-        let cells = cells.map(|(cell, width)| format!(" {:>width$} ", cell.trim()));
+        let cells = cells.map(|(cell, width)| format!(" {cell:>width$} "));
         line("│", cells.collect(), "│", "│")?;
     }
     Ok(line("└", rule(), "┴", "┘")?)

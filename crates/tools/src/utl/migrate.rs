@@ -14,7 +14,7 @@ use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, FlagValue, Invocation};
 use etcd_config::COMPATIBLE_VERSION;
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::shell_path;
 use etcd_platform::logging::{Line, log};
 use etcd_storage::bbolt::{File, write_beside};
 use etcd_storage::store::{Bucket, BucketWrite};
@@ -127,7 +127,7 @@ fn reject_native(target: &Version, data_dir: &str) -> Result<(), Failure> {
     Err(Failure::error(format!(
         "{data_dir} is in the native format, which upstream etcd cannot read: there is nothing to migrate. To convert it \
          for etcd {target_text}: etcdutl migrate --data-dir {} --to={target_text}",
-        shell_word(data_dir)
+        shell_path(data_dir)
     )))
 }
 

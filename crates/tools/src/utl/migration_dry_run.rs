@@ -79,6 +79,7 @@ fn text(member: &UpstreamMember, data_dir: &Path) -> String {
             name => name,
         };
         let urls = other.peer_urls.join(",");
+        let name = etcd_base::go::escape_controls(name);
         text += &format!("  {kind} {} {name} {urls}\n", MemberId(other.id));
     }
     for note in &member.notes {

@@ -5,7 +5,7 @@ use std::path::Path;
 use etcd_base::disk::RealDisk;
 use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::shell_path;
 
 /// The warning for an affected file; its last line is a shell command. `plaintext` is `path`, or
 /// its decrypted copy.
@@ -14,12 +14,11 @@ pub(super) fn warning(path: &Path, plaintext: &Path) -> Result<Option<String>, B
     if !file.has_single_child_branch()? {
         return Ok(None);
     }
-    let word = |path: &Path| shell_word(&path.to_string_lossy());
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let remedy = match absolute.ancestors().nth(3) {
         Some(data_dir) if absolute.ends_with("member/snap/db") => format!(
             "Stop the member and rewrite its database:\n  etcdutl defrag --data-dir {}",
-            word(data_dir)
+            shell_path(data_dir)
         ),
         _ => {
             let keys = if path == plaintext {
@@ -37,7 +36,7 @@ pub(super) fn warning(path: &Path, plaintext: &Path) -> Result<Option<String>, B
                 "For upstream etcd, rewrite it with this etcdutl{keys}, then delete rewritten.etcd:\n  \
                  etcdutl snapshot restore {}{skip} --data-dir rewritten.etcd && \
                  etcdutl snapshot save rewritten.db --data-dir rewritten.etcd",
-                word(&absolute)
+                shell_path(&absolute)
             )
         }
     };

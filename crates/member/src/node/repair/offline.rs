@@ -52,7 +52,7 @@ use etcd_core::membership::{Member, member_id};
 use etcd_core::reaction::full_disk::Necessity;
 use etcd_datadir::migration::{StoredMember, snap_file, summarize};
 use etcd_peer::{Transfer, known_restore_id, question};
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::shell_path;
 use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{
@@ -260,13 +260,11 @@ impl Repairer {
 
     /// The error for corruption that remains, with the remedy that fits.
     fn explain(&self, corruption: &str, failure: RepairError) -> StartError {
-        let data_dir = shell_word(&parent_of(&self.settings.member_dir).to_string_lossy());
-        let name = shell_word(&self.settings.name);
-        let urls = shell_word(&self.settings.peer_urls.join(","));
+        let data_dir = shell_path(parent_of(&self.settings.member_dir));
         let wal_dir = &self.settings.wal_dir;
         let mut directories = format!("--data-dir {data_dir}");
         if *wal_dir != self.settings.member_dir.join("wal") {
-            directories += &format!(" --wal-dir {}", shell_word(&wal_dir.to_string_lossy()));
+            directories += &format!(" --wal-dir {}", shell_path(wal_dir));
         }
         let mut rescue = "restore a backup".to_owned();
         if Store::exists(&*self.disk, &self.settings.member_dir) {
@@ -275,9 +273,9 @@ impl Repairer {
             );
         }
         let replace = format!(
-            "move {} away, run etcdctl member replace {name} {name} --peer-urls={urls}, and start this member with the settings \
-             that it prints",
-            self.settings.member_dir.display()
+            "move {} away, run {}, and start this member with the settings that it prints",
+            self.settings.member_dir.display(),
+            self.settings.replace_command()
         );
         let (cause, remedy) = match &failure {
             RepairError::Log(reason) if self.others().is_empty() => {

@@ -7,7 +7,7 @@ use etcd_base::disk::{REBUILD, parent_of};
 use etcd_base::types::MemberId;
 use etcd_datadir::migration::Rejection;
 use etcd_datadir::pairing::Mismatch;
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::shell_path;
 use etcd_storage::store::{StoreError, database_path};
 
 /// Data that cannot be used as it is, so that a restart does not help.
@@ -30,19 +30,19 @@ pub enum UnusableData {
     },
     #[error(
         "{} is empty: remove only that file and start with --data-dir={}, to rebuild it from the WAL or the other members",
-        database_path(member_dir).display(), parent_of(member_dir).display()
+        database_path(member_dir).display(), shell_path(parent_of(member_dir))
     )]
     EmptyDatabase { member_dir: PathBuf },
     #[error(
         "restoring a snapshot into {data_dir} was interrupted: repeat etcdutl snapshot restore with --data-dir \
          {data_dir}, or remove {member_dir} to start with an empty cluster",
-        data_dir = word(parent_of(member_dir))
+        data_dir = shell_path(parent_of(member_dir))
     )]
     InterruptedRestore { member_dir: PathBuf },
     #[error(
         "{member_dir} belongs to another etcd package: stop that etcd, then run mv {from} {to} to migrate the data \
          at the next start (or start with --data-dir={data_dir}); remove it to start with an empty cluster",
-        from = word(member_dir), to = word(own_member_dir), data_dir = word(parent_of(member_dir))
+        from = shell_path(member_dir), to = shell_path(own_member_dir), data_dir = shell_path(parent_of(member_dir))
     )]
     OtherPackage {
         member_dir: PathBuf,
@@ -62,10 +62,6 @@ pub enum UnusableData {
     /// The account of a repair that has failed for good.
     #[error("{0}")]
     Unrepairable(String),
-}
-
-fn word(path: impl AsRef<Path>) -> String {
-    shell_word(&path.as_ref().to_string_lossy())
 }
 
 impl UnusableData {

@@ -15,7 +15,7 @@ use crate::node::startup::error::{UnavailableData, UnusableData};
 use crate::node::startup::state::load_state;
 use etcd_base::disk::{Disk, DiskFile, create_dir_all, parent_of};
 use etcd_datadir::migration::{self, Found, Rejection, UpstreamMember, snap_file};
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::shell_path;
 use etcd_storage::bbolt;
 use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
 
@@ -181,7 +181,7 @@ fn convert(
 fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     let kept = set_aside(disk, member_dir)?;
     copy_snap_files(disk, &kept, member_dir);
-    let data_dir = shell_word(&member_dir.parent().unwrap_or(member_dir).to_string_lossy());
+    let data_dir = shell_path(member_dir.parent().unwrap_or(member_dir));
     tracing::warn!(
         "former-files" = %kept.display(),
         undo = format!("stop this etcd, then: etcdutl migrate --data-dir {data_dir} --to=3.5 (or 3.6, 3.7)"),

@@ -61,7 +61,6 @@ use etcd_core::auth::Tokens;
 use etcd_core::machine::Effect;
 use etcd_core::raft::WitnessRequest;
 use etcd_peer::Peers;
-use etcd_platform::diagnostic::shell_word;
 use etcd_storage::wal::LogReader;
 
 /// Maximum number of checkpoints waiting to be written.
@@ -466,11 +465,10 @@ fn peer_settings(settings: &Settings, identity: &Identity) -> etcd_peer::Setting
 /// What to do about a member whose data does not belong to its cluster.
 pub(crate) fn rejoin_advice(settings: &Settings) -> String {
     format!(
-        "to rejoin the cluster, move {} away, run etcdctl member replace {name} {name} --peer-urls={}, and start it with \
+        "to rejoin the cluster, move {} away, run {}, and start it with \
          the settings that the command prints; to restore the whole cluster instead, stop all members first, then \
          restore the same snapshot on each, with the same program",
         settings.member_dir.display(),
-        shell_word(&settings.peer_urls.join(",")),
-        name = shell_word(&settings.name)
+        settings.replace_command()
     )
 }

@@ -57,7 +57,7 @@ pub(super) async fn must_be_empty(
         return Ok(());
     }
     let quoted = quote(prefix);
-    let plain = etcd_platform::diagnostic::shell_word(&String::from_utf8_lossy(prefix));
+    let plain = etcd_platform::diagnostic::shell_operands(&[prefix]);
     let remove = format!("{quotes}etcdctl del --prefix {plain}{quotes}");
     let message = format!("prefix {quoted} has keys. Delete with {remove} first");
     Err(Failure::new(code::INVALID_INPUT, message))

@@ -7,6 +7,7 @@ mod silent;
 use crate::global::GlobalFlags;
 use crate::print::json::push_value;
 use crate::print::{Display, Out, Printable, Printed};
+use etcd_base::go::escape_controls;
 use etcd_cli::counted;
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Invocation};
@@ -68,6 +69,10 @@ pub(super) fn bold() -> (&'static str, &'static str) {
 }
 
 impl Printable for Report {
+    fn is_styled(&self) -> bool {
+        true
+    }
+
     fn simple(&self, out: Out<'_>, _: &Display) -> Printed {
         let (bold, end) = bold();
         for finding in &self.findings {
@@ -77,15 +82,11 @@ impl Printable for Report {
                 Severity::Notice => "\x1b[36m",
             };
             let colour = if end.is_empty() { "" } else { colour };
-            let Diagnostic {
-                code,
-                subject,
-                text,
-                ..
-            } = finding;
-            let severity = finding.severity.name();
+            let (code, severity) = (&finding.code, finding.severity.name());
+            let texts = [&finding.subject.to_string(), &finding.text, &fix(finding)];
+            let [subject, text, fix] = texts.map(escape_controls);
             writeln!(out, "{colour}{severity}{end} {bold}{subject}{end}: {text}")?;
-            writeln!(out, "    fix: {} [{code}]", fix(finding))?;
+            writeln!(out, "    fix: {fix} [{code}]")?;
         }
         let verdict = match (self.findings.len(), self.healthy) {
             (0, _) => "nothing to do",
@@ -93,7 +94,7 @@ impl Printable for Report {
             _ => "needs attention",
         };
         let count = counted(self.findings.len(), "finding");
-        let endpoints = self.endpoints.join(", ");
+        let endpoints = escape_controls(&self.endpoints.join(", ")).into_owned();
         Ok(writeln!(out, "{count}, {verdict} (looked at {endpoints})")?)
     }
 

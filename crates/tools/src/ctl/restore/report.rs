@@ -2,7 +2,7 @@
 //! so they are printed only on request.
 
 use std::fmt::Write as _;
-use std::io::{BufWriter, Write as _};
+use std::io::Write as _;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,6 +12,7 @@ use super::super::decode;
 use super::options::WriteOptions;
 use super::plan::{Difference, Precondition, RestoreAction, RestorePlan, SkipReason, WriteStatus};
 use etcd_base::go::quote;
+use etcd_base::terminal::TextOutput;
 use etcd_cli::counted;
 use etcd_cli::exit::Failure;
 
@@ -281,7 +282,7 @@ fn list(
 /// One object on one line, written key by key. Keys and values are in base64, as in all of
 /// etcdctl's JSON.
 pub(super) fn json(plan: &RestorePlan, options: &WriteOptions) -> Result<(), Failure> {
-    let mut out = BufWriter::new(std::io::stdout().lock());
+    let mut out = TextOutput::lock();
     let empty = Vec::from_iter(plan.empty.iter().map(|it| STANDARD.encode(&it.key)));
     let collected = Vec::from_iter(plan.collected.iter().map(|key| STANDARD.encode(key)));
     write!(

@@ -10,7 +10,7 @@ mod reading;
 mod table;
 
 use crate::global::GlobalFlags;
-use crate::print::{Display, Format, Out, Printable, Printed, emit};
+use crate::print::{Display, Format, Out, Printable, Printed};
 use crate::signals;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{Sample, SamplesRequest};
@@ -22,7 +22,7 @@ use etcd_platform::logging::Logger;
 use futures_util::future::join_all;
 use reading::{Reading, Watched};
 use serde::Serialize;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 pub(super) static COMMAND: Command = Command {
@@ -76,7 +76,18 @@ impl Screen {
     }
 }
 
+/// Prints text with control sequences.
+fn control(text: &str) -> Result<(), Failure> {
+    let mut out = std::io::stdout().lock();
+    out.write_all(text.as_bytes())?;
+    Ok(out.flush()?)
+}
+
 impl Printable for Screen {
+    fn is_styled(&self) -> bool {
+        true
+    }
+
     fn simple(&self, out: Out<'_>, _: &Display) -> Printed {
         Ok(out.write_all(self.draw().as_bytes())?)
     }
@@ -104,7 +115,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let live = display.format == Format::Simple && std::io::stdout().is_terminal();
     let ended = signals::ended_by_user()?;
     if live {
-        emit(SCREEN_ON)?;
+        control(SCREEN_ON)?;
     }
     loop {
         tokio::select! {
@@ -118,7 +129,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Ok(None)
         };
         if live && load.is_err() {
-            emit(SCREEN_OFF)?;
+            control(SCREEN_OFF)?;
         }
         let screen = Screen {
             load: load?,
@@ -132,10 +143,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         if !live {
             return display.show(&screen);
         }
-        emit(&format!("{SCREEN_CLEAR}{}", screen.draw()))?;
+        control(&format!("{SCREEN_CLEAR}{}", screen.draw()))?;
         before = now;
     }
-    if live { emit(SCREEN_OFF) } else { Ok(()) }
+    if live { control(SCREEN_OFF) } else { Ok(()) }
 }
 
 /// All members with a client URL, each with its own client.

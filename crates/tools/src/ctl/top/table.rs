@@ -3,8 +3,10 @@
 use super::reading::{Reading, Watched};
 use crate::ctl::doctor::bold;
 use etcd_base::go::HumanBytes;
+use etcd_base::go::escape_controls;
 use etcd_base::pb::etcdserverpb::StatusResponse;
 use etcd_base::pb::inspectpb::Sample;
+use etcd_base::terminal::column_width;
 use serde::Serialize;
 use std::fmt::Write as _;
 
@@ -56,7 +58,8 @@ pub(super) fn draw(rows: &[Row]) -> String {
     );
     for row in rows {
         if let Some(error) = &row.error {
-            let _ = writeln!(out, "{}: {error}", row.member);
+            let line = format!("{}: {error}", row.member);
+            let _ = writeln!(out, "{}", escape_controls(&line));
         }
     }
     out
@@ -111,7 +114,7 @@ impl Row {
         let count = |count: f64| format!("{count:.0}");
         let size = |bytes| HumanBytes(bytes).to_string();
         [
-            ("MEMBER", self.member.clone()),
+            ("MEMBER", escape_controls(&self.member).into_owned()),
             ("ROLE", self.role.to_owned()),
             ("TERM", cell(self.raft_term, number)),
             ("INDEX", cell(self.raft_index, number)),
@@ -161,10 +164,7 @@ fn milliseconds(seconds: f64) -> String {
 /// the head.
 pub(super) fn set_fetched<const N: usize>(out: &mut String, lines: &[[String; N]]) {
     let (bold, end) = bold();
-    let width = |column: usize| {
-        let widths = lines.iter().map(|cells| cells[column].chars().count());
-        widths.max().unwrap_or_default()
-    };
+    let width = |column: usize| column_width(lines.iter().map(|cells| &*cells[column]));
     let widths: [usize; N] = std::array::from_fn(width);
     for cells in lines {
         for (column, (cell, width)) in cells.iter().zip(widths).enumerate() {

@@ -1,7 +1,5 @@
 //! `etcdutl snapshot restore`: its flags and output.
 
-use std::io::Write;
-
 use super::create::restore;
 use super::exchange::MemberPaths;
 use super::options::{DataFormat, RestoreOptions, RestorePoint};
@@ -146,7 +144,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     };
     // Scripts take the commands on standard output for those of the other hosts.
     if let Some(steps) = own.and_then(|it| it.steps(&restored)) {
-        writeln!(std::io::stderr(), "{steps}")?;
+        etcd_cli::eprint(steps);
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::archive_keys::variable;
 use crate::backup::{DATA_VARIABLE, WAL_VARIABLE, configured_variables};
 use etcd_archive::storage::resolved;
 use etcd_base::disk::with_suffix;
-use etcd_platform::diagnostic::shell_word;
+use etcd_platform::diagnostic::shell_path;
 
 /// Where a member keeps its files.
 pub(super) struct MemberPaths {
@@ -39,7 +39,6 @@ impl MemberPaths {
     /// Only the contents of the directories are moved, because each may be a mount point or a link,
     /// or may have been lost. A second run fails before it moves anything.
     pub(super) fn steps(&self, restored: &Self) -> Option<String> {
-        let word = |path: &Path| shell_word(&path.to_string_lossy());
         let new = restored.member.as_ref()?;
         let member = self
             .member
@@ -48,21 +47,25 @@ impl MemberPaths {
         let wal = Some(&self.wal).filter(|it| resolved(it) != resolved(&restored.wal));
         let replaced = Vec::from_iter(member.into_iter().chain(wal));
         let aside = unused_name(replaced.first()?);
-        let [aside, aside_wal] = [word(&aside), word(&aside.join("wal"))];
-        let places = Vec::from_iter(replaced.iter().map(|it| word(it))).join(" ");
+        let [aside, aside_wal] = [shell_path(&aside), shell_path(aside.join("wal"))];
+        let places = Vec::from_iter(replaced.iter().map(shell_path)).join(" ");
         let mut commands = vec![
-            format!("test -d {} && test -d {}", word(new), word(&restored.wal)),
+            format!(
+                "test -d {} && test -d {}",
+                shell_path(new),
+                shell_path(&restored.wal)
+            ),
             format!("mkdir -p -m 700 {places} && mkdir -m 700 {aside} {aside_wal}"),
         ];
         if let Some(wal) = wal {
-            let (wal, new) = (word(wal), word(&restored.wal));
+            let (wal, new) = (shell_path(wal), shell_path(&restored.wal));
             commands.push(format!(
                 "find {wal}/ -maxdepth 1 -name '*.wal' -exec mv -t {aside_wal} {{}} +"
             ));
             commands.push(format!("mv {new}/* {wal}/ && rmdir {new}"));
         }
         if let Some(member) = member {
-            let (member, new) = (word(member), word(new));
+            let (member, new) = (shell_path(member), shell_path(new));
             commands.push(format!(
                 "find {member}/ -mindepth 1 -maxdepth 1 ! -name wal ! -name lost+found -exec mv -t {aside} {{}} +"
             ));
@@ -82,13 +85,13 @@ impl MemberPaths {
         }
         let mut text = format!(
             "If this is to replace the member in {}, run these commands on this host once all members are stopped:\n  {}",
-            word(replaced[0]),
+            shell_path(replaced[0]),
             commands.join(" &&\n  ")
         );
         if self.member.is_none() {
             text += &format!(
                 "\nThen replace the directory member/snap in etcd's data directory with {}, and give all of member to etcd's user.",
-                word(&new.join("snap"))
+                shell_path(new.join("snap"))
             );
         }
         Some(text)

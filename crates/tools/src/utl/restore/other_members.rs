@@ -28,6 +28,9 @@ impl RestorePoint {
     /// As arguments of `etcdutl snapshot restore` or `etcd cluster restore`.
     pub fn arguments(&self) -> Vec<String> {
         let (location, wanted) = match self {
+            Self::File(path) if path.to_string_lossy().starts_with('-') => {
+                return vec![format!("./{}", path.display())];
+            }
             Self::File(path) => return vec![path.to_string_lossy().into_owned()],
             Self::Archive { location, wanted } => (location, wanted),
         };
@@ -80,11 +83,7 @@ pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result
                 member.peer_urls.join(",")
             ),
         ];
-        let words: Vec<_> = shared
-            .iter()
-            .chain(&own)
-            .map(|word| shell_word(word))
-            .collect();
+        let words: Vec<_> = shared.iter().chain(&own).map(shell_word).collect();
         let name = etcd_base::go::escape_controls(member.name.as_bytes());
         say(format_args!(
             "# On {name}:\netcdutl snapshot restore {}",

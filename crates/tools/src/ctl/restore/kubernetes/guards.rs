@@ -93,10 +93,11 @@ pub(in crate::ctl::restore) async fn examine(
     }
     endangered.extend(effects.unbound);
     endangered.retain(|claim| !allowed.contains(claim));
-    let names = listed(endangered);
+    let names = Vec::from_iter(endangered).join(",");
     Ok((!names.is_empty()).then(|| format!(
-        "the claims {names} could lose their volumes with all data, because the plan changes these claims, their owners or their volumes. \
+        "the claims {} could lose their volumes with all data, because the plan changes these claims, their owners or their volumes. \
          Select fewer objects. Or set the reclaim policy of the volumes to Retain, and add --allow-claim={}",
+        escape_controls(&names),
         shell_word(&names)
     )))
 }

@@ -51,19 +51,20 @@ pub(in crate::ctl::restore) async fn retired_keys(
             EncryptionKey::of(&object.value).map(|key| unused.remove(&key));
         }
     }
-    let mut names = BTreeSet::from_iter(unused.iter().map(|key| escape_controls(&key.name)));
+    let mut names = BTreeSet::from_iter(unused.iter().map(|key| &key.name[..]));
     for resource in plain
         .into_iter()
         .filter(|_| !allowed.iter().any(|it| it == IDENTITY))
     {
         if is_all_encrypted(cluster, &Selector::prefix(registry.key(resource))).await? {
-            names.insert(IDENTITY.into());
+            names.insert(IDENTITY.as_bytes());
         }
     }
-    let names = Vec::from_iter(names).join(",");
+    let names = Vec::from_iter(names).join(&b',');
     Ok((!names.is_empty()).then(|| format!(
-        "no current object is stored with the encryption key {names}. An API server that lacks it fails to list these objects, and does \
+        "no current object is stored with the encryption key {}. An API server that lacks it fails to list these objects, and does \
          not start. Make sure that every EncryptionConfiguration has it, and add --allow-encryption-key={}",
+        escape_controls(&names),
         shell_word(&names)
     )))
 }

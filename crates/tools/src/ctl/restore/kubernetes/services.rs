@@ -127,7 +127,7 @@ pub(in crate::ctl::restore) async fn duplicates(
     Ok((!holders.is_empty()).then(|| format!(
         "services would share the node port or cluster IP {}. Give the other service a new one first, or add --allow-duplicate={}",
         Vec::from_iter(listed).join(", "),
-        shell_word(&escape_controls(names.as_bytes()))
+        shell_word(&names)
     )))
 }
 
