@@ -67,6 +67,8 @@ pub enum Defect {
     Gzip(io::Error),
     #[error("is not a log file of this archive")]
     NotALog,
+    #[error("is damaged, or no log file: it unpacks to more than {0} bytes")]
+    TooLarge(u64),
     #[error("contains entries that do not match its name")]
     MisnamedLog,
     #[error("lacks entry {0}")]

@@ -8,6 +8,7 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use super::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds};
 use super::encryption::Encryption;
@@ -19,8 +20,11 @@ use etcd_base::pb::archivepb::{Batch, KnownHash, KnownRevision, LogFile, Redacti
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 
-/// Size of a file's content, which is in memory as a whole. Writers stay far below.
-const CONTENT_BYTES_MAX: u64 = 1 << 30;
+/// Size of a file's content, which is in memory as a whole. Writers exceed 16 MiB only by their
+/// last entries, whose size the members' settings limit.
+const LOG_CONTENT_BYTES_MAX: u64 = 1 << 30;
+/// The content is checked each time that this much of it has been decompressed.
+const STEP_BYTES: u64 = 1 << 20;
 
 /// An entry, decoded, with its time.
 #[derive(Clone, Debug, PartialEq)]
@@ -237,15 +241,35 @@ fn last_anchor(entries: &[ArchivedEntry]) -> Option<usize> {
     entries.rposition(|archived| is_anchor(archived.request.as_ref()))
 }
 
+/// Stops as soon as the content is no message, or announces more than the limit.
+fn decompress(content: &[u8]) -> Result<Vec<u8>, Defect> {
+    let (mut input, mut unpacked, mut next_field) = (GzDecoder::new(content), Vec::new(), 0);
+    loop {
+        let read = input.by_ref().take(STEP_BYTES).read_to_end(&mut unpacked);
+        if (read.map_err(Defect::Gzip)? as u64) < STEP_BYTES {
+            return Ok(unpacked);
+        }
+        // A key and a number take at most 15 bytes.
+        while let Some(mut rest) = unpacked.get(next_field..).filter(|rest| rest.len() >= 15) {
+            let length = decode_key(&mut rest).and_then(|(number, kind)| match kind {
+                WireType::LengthDelimited => decode_varint(&mut rest),
+                _ => skip_field(kind, number, &mut rest, DecodeContext::default()).map(|()| 0),
+            });
+            let length = length.map_err(|_| Defect::NotALog)?;
+            let end = length.saturating_add((unpacked.len() - rest.len()) as u64);
+            if end > LOG_CONTENT_BYTES_MAX {
+                return Err(Defect::TooLarge(LOG_CONTENT_BYTES_MAX));
+            }
+            next_field = end as usize;
+        }
+    }
+}
+
 fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, Defect> {
     if content.is_empty() {
         return Err(Defect::Empty);
     }
-    let mut unpacked = Vec::new();
-    let read = GzDecoder::new(content)
-        .take(CONTENT_BYTES_MAX)
-        .read_to_end(&mut unpacked);
-    read.map_err(Defect::Gzip)?;
+    let unpacked = decompress(content)?;
     let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| Defect::NotALog)?;
     let entries: usize = file.batches.iter().map(|batch| batch.entries.len()).sum();
     let timeline = name.timeline;
@@ -342,6 +366,23 @@ mod tests {
         };
         let stored = [0x08, 7, 11 << 3 | 2, 6, 0x08, 9, 0x10, 3, 0x18, 4];
         assert_eq!(file.encode_to_vec(), stored);
+    }
+
+    #[test]
+    fn a_large_file_is_read_whole() {
+        let batch = |bytes| Batch {
+            entries: vec![vec![0; bytes].into()],
+            ..Batch::default()
+        };
+        // The key and the length of the second batch meet the end of a step at each of their bytes.
+        for first in (STEP_BYTES as usize - 30..).take(30) {
+            let file = LogFile {
+                batches: vec![batch(first), batch(STEP_BYTES as usize + 100)],
+                covered_milliseconds: -1,
+                ..LogFile::default()
+            };
+            assert!(decompress(&pack(&file).unwrap()).unwrap() == file.encode_to_vec());
+        }
     }
 
     #[test]

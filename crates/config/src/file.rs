@@ -443,7 +443,9 @@ fn nearest(path: &str) -> Option<&'static str> {
     let known = OPTIONS.iter().filter_map(|option| option.file_path());
     let same_flag = OPTIONS.iter().find(|option| option.name == path);
     same_flag.and_then(|option| option.file_path()).or_else(|| {
+        let length = path.chars().count();
         known
+            .filter(|key| key.len().abs_diff(length) <= 2)
             .map(|key| (levenshtein(key, path), key))
             .filter(|(distance, _)| *distance <= 2)
             .min()

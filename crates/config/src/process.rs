@@ -36,7 +36,7 @@ pub(super) fn sources() -> Sources<'static> {
             .map(|(key, value)| (text(key), text(value)))
             .collect(),
         environment_files: Vec::new(),
-        read_file: &|path| std::fs::read(path),
+        read_file: &etcd_base::disk::read_named_file,
         list_directory: &|path| {
             let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
             let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());

@@ -118,7 +118,7 @@ impl SavedSettings {
 /// A `--config-file` may be a pipe, which would block when it is read a second time.
 fn read_unless_pipe(path: &Path) -> io::Result<Vec<u8>> {
     if path.metadata()?.is_file() {
-        std::fs::read(path)
+        etcd_base::disk::read_named_file(path)
     } else {
         Ok(Vec::new())
     }

@@ -10,13 +10,22 @@
 
 use encoding_rs::UTF_8;
 use serde::de::{
-    Deserialize, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
+    self, DeserializeSeed, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
 };
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-use super::yaml_events::{YamlEvent, events};
+use super::yaml_events::{YAML_DEPTH_MAX, YamlEvent, events};
 use etcd_base::go::{parse_int, parse_uint};
+
+/// The size of a file, and that of its strings once aliases are expanded. All settings take 10 kB.
+const YAML_BYTES_MAX: usize = 1 << 20;
+/// Keys and values, once aliases are expanded. All settings take about 300.
+const YAML_NODES_MAX: usize = 10_000;
+/// No setting is below a longer path, which the index would repeat for each key.
+const PATH_BYTES_MAX: usize = 1000;
 
 /// A YAML value. Mappings keep the order of the file.
 #[derive(Clone, Debug, PartialEq)]
@@ -95,7 +104,7 @@ impl KeyIndex {
         }
         let (mut keys, mut levels) = (Vec::new(), Vec::<Level>::new());
         let mut plain_anchors = HashMap::new();
-        for (line, event) in events(text) {
+        for (line, event) in events(text).unwrap_or_default() {
             let (name, is_plain) = match &event {
                 YamlEvent::Scalar {
                     value,
@@ -125,7 +134,7 @@ impl KeyIndex {
                 match key.take() {
                     None => *key = Some((format!("{parent}{name}"), line)),
                     Some((path, key_line)) => {
-                        prefix = Some(format!("{path}."));
+                        prefix = (path.len() < PATH_BYTES_MAX).then(|| format!("{path}."));
                         keys.push(KeyPosition {
                             path,
                             line: key_line,
@@ -217,16 +226,25 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, YamlError> {
 pub(super) fn has_more_documents(text: &str) -> bool {
     serde_norway::Deserializer::from_str(text)
         .skip(1)
-        .any(|document| !matches!(YamlNode::deserialize(document), Ok(YamlNode::Null)))
+        .any(|document| !matches!(tree(document), Ok(YamlNode::Null)))
 }
 
 /// Parses the first document.
 pub(super) fn parse(text: &str) -> Result<YamlNode, YamlError> {
+    let refused = |reason| Err(YamlError { line: None, reason });
+    if text.len() > YAML_BYTES_MAX {
+        return refused(format!(
+            "the file has more than {YAML_BYTES_MAX} bytes: check the path"
+        ));
+    }
+    if events(text).is_none() {
+        return refused(format!("exceeded max depth of {YAML_DEPTH_MAX}"));
+    }
     let first = serde_norway::Deserializer::from_str(text).next();
     let Some(first) = first.filter(|_| !text.trim().is_empty()) else {
         return Ok(YamlNode::Null);
     };
-    YamlNode::deserialize(first).map_err(|error| {
+    tree(first).map_err(|error| {
         let message = error.to_string();
         let reason = message
             .split(" at line ")
@@ -240,15 +258,38 @@ pub(super) fn parse(text: &str) -> Result<YamlNode, YamlError> {
     })
 }
 
-impl<'de> Deserialize<'de> for YamlNode {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NodeVisitor)
+fn tree(document: serde_norway::Deserializer<'_>) -> Result<YamlNode, serde_norway::Error> {
+    NodeVisitor(&Cell::default()).deserialize(document)
+}
+
+/// Counts the nodes and the bytes of the tree.
+#[derive(Clone, Copy)]
+struct NodeVisitor<'a>(&'a Cell<(usize, usize)>);
+
+impl NodeVisitor<'_> {
+    fn count<E: de::Error>(self, nodes: usize, bytes: usize) -> Result<(), E> {
+        let (nodes, bytes) = (self.0.get().0 + nodes, self.0.get().1 + bytes);
+        self.0.set((nodes, bytes));
+        if nodes > YAML_NODES_MAX || bytes > YAML_BYTES_MAX {
+            return Err(E::custom(format_args!(
+                "with its aliases expanded, the document has more than {YAML_NODES_MAX} values or {YAML_BYTES_MAX} bytes: \
+                 remove what etcd does not read"
+            )));
+        }
+        Ok(())
     }
 }
 
-struct NodeVisitor;
+impl<'de> DeserializeSeed<'de> for NodeVisitor<'_> {
+    type Value = YamlNode;
 
-impl<'de> Visitor<'de> for NodeVisitor {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<YamlNode, D::Error> {
+        self.count(1, 0)?;
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for NodeVisitor<'_> {
     type Value = YamlNode;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -288,20 +329,21 @@ impl<'de> Visitor<'de> for NodeVisitor {
     /// A value with a tag, which etcd ignores.
     fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<YamlNode, A::Error> {
         let (IgnoredAny, value) = tagged.variant()?;
-        value.newtype_variant()
+        value.newtype_variant_seed(self)
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<YamlNode, E> {
         Ok(YamlNode::Float(value))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<YamlNode, E> {
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<YamlNode, E> {
+        self.count(0, value.len())?;
         Ok(YamlNode::Text(value.to_owned()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<YamlNode, A::Error> {
         let mut list = Vec::new();
-        while let Some(item) = items.next_element()? {
+        while let Some(item) = items.next_element_seed(self)? {
             list.push(item);
         }
         Ok(YamlNode::List(list))
@@ -310,7 +352,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<YamlNode, A::Error> {
         let mut map: Vec<(String, YamlNode)> = Vec::new();
         let mut merged_keys = HashSet::new();
-        while let Some((key, value)) = entries.next_entry::<YamlNode, YamlNode>()? {
+        while let Some((key, value)) = entries.next_entry_seed(self, self)? {
             let key = key_text(key);
             let is_merge = key == "<<" && matches!(value, YamlNode::Map(_) | YamlNode::List(_));
             let added = if is_merge {

@@ -26,9 +26,13 @@ pub(super) enum YamlEvent {
     End,
 }
 
-/// The events up to the first error, each with its line, counted from 1.
-pub(super) fn events(text: &str) -> Vec<(usize, YamlEvent)> {
-    let mut events = Vec::new();
+/// The limit of serde_norway, which applies it only after parsing, in quadratic time.
+pub(super) const YAML_DEPTH_MAX: usize = 128;
+
+/// The events up to the first error, each with its line, counted from 1. `None`: the text is nested
+/// too deeply.
+pub(super) fn events(text: &str) -> Option<Vec<(usize, YamlEvent)>> {
+    let (mut events, mut depth) = (Vec::new(), 0);
     let mut parser = MaybeUninit::<unsafe_yaml::yaml_parser_t>::uninit();
     let mut event = MaybeUninit::<unsafe_yaml::yaml_event_t>::uninit();
     let (parser, event) = (parser.as_mut_ptr(), event.as_mut_ptr());
@@ -36,20 +40,29 @@ pub(super) fn events(text: &str) -> Vec<(usize, YamlEvent)> {
     // it. An event is read only between a successful parse and its deletion.
     unsafe {
         if unsafe_yaml::yaml_parser_initialize(parser).fail {
-            return events;
+            return Some(events);
         }
         unsafe_yaml::yaml_parser_set_encoding(parser, unsafe_yaml::YAML_UTF8_ENCODING);
         unsafe_yaml::yaml_parser_set_input_string(parser, text.as_ptr(), text.len() as u64);
         let mut has_more = true;
-        while has_more && unsafe_yaml::yaml_parser_parse(parser, event).ok {
+        while has_more
+            && depth <= YAML_DEPTH_MAX
+            && unsafe_yaml::yaml_parser_parse(parser, event).ok
+        {
             has_more = (*event).type_ != unsafe_yaml::YAML_STREAM_END_EVENT;
             let line = (*event).start_mark.line as usize + 1;
-            events.extend(convert(&*event).map(|event| (line, event)));
+            let converted = convert(&*event);
+            match converted {
+                Some(YamlEvent::MappingStart { .. } | YamlEvent::SequenceStart) => depth += 1,
+                Some(YamlEvent::End) => depth -= 1,
+                _ => {}
+            }
+            events.extend(converted.map(|event| (line, event)));
             unsafe_yaml::yaml_event_delete(event);
         }
         unsafe_yaml::yaml_parser_delete(parser);
     }
-    events
+    (depth <= YAML_DEPTH_MAX).then_some(events)
 }
 
 /// # Safety

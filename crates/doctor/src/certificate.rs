@@ -30,7 +30,8 @@ impl Certificate {
 
     /// Reads the first certificate of a file, in every form that a connection can be made with.
     pub fn read(file: &str) -> Option<Self> {
-        let first = tls::certificate(&std::fs::read(file).ok()?).ok()?;
+        let first =
+            tls::certificate(&etcd_base::disk::read_named_file(file.as_ref()).ok()?).ok()?;
         Self::parse(&first.item)
     }
 }

@@ -5,10 +5,42 @@
 //! of a line.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Error, ErrorKind, IsTerminal, Read};
+use std::io::{BufRead, BufReader, Error, ErrorKind, IsTerminal, Read, Take};
 use std::os::fd::AsFd;
 
 use encoding_rs::{Encoding, UTF_8};
+use etcd_cli::Flags;
+use etcd_client::ClientConfig;
+
+/// The text of a request can be this many times as long as the request: `\xff` is one byte.
+const INPUT_FACTOR: u64 = 4;
+
+/// How much more of standard input one request may take.
+#[derive(Clone, Copy)]
+pub(crate) struct InputLimit(u64);
+
+impl InputLimit {
+    pub(crate) const DEFAULT: Self = Self(ClientConfig::REQUEST_BYTES_MAX as u64 * INPUT_FACTOR);
+
+    pub(crate) fn of(flags: &Flags) -> Self {
+        let given = u64::try_from(flags.int("max-request-bytes")).unwrap_or(0);
+        Self(given.saturating_mul(INPUT_FACTOR).max(Self::DEFAULT.0))
+    }
+
+    /// Lets `read` take no more than is left.
+    pub(crate) fn read<R: Read>(
+        &mut self,
+        input: R,
+        read: impl FnOnce(&mut Take<R>) -> std::io::Result<usize>,
+    ) -> std::io::Result<()> {
+        let bytes = read(&mut input.take(self.0.saturating_add(1)))?;
+        self.0 = self.0.checked_sub(bytes as u64).ok_or_else(|| {
+            let text = "standard input is too large for one request: split it, or raise --max-request-bytes here and on the members";
+            Error::new(ErrorKind::FileTooLarge, text)
+        })?;
+        Ok(())
+    }
+}
 
 /// Removes the byte order marks before a first line, and rejects UTF-16. Nothing is decoded: keys,
 /// values and passwords are bytes.
@@ -35,13 +67,17 @@ pub(crate) struct Lines<R = File> {
     /// Whether a read has met the end of input. If it returned a line, that was unterminated and
     /// may have been cut off.
     pub has_ended: bool,
+    pub limit: InputLimit,
 }
 
 impl Lines {
-    pub(crate) fn open() -> std::io::Result<Self> {
+    pub(crate) fn open(limit: InputLimit) -> std::io::Result<Self> {
         let input = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
         let is_terminal = input.is_terminal();
-        Ok(Self::new(input, is_terminal))
+        Ok(Self {
+            limit,
+            ..Self::new(input, is_terminal)
+        })
     }
 }
 
@@ -52,13 +88,15 @@ impl<R: Read> Lines<R> {
             is_terminal,
             count: 0,
             has_ended: false,
+            limit: InputLimit::DEFAULT,
         }
     }
 
     /// The next line without its line ending; `None` at the end of input.
     pub(crate) fn next_line(&mut self) -> std::io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
-        self.input.read_until(b'\n', &mut line)?;
+        self.limit
+            .read(&mut self.input, |it| it.read_until(b'\n', &mut line))?;
         let is_terminated = line.ends_with(b"\n");
         self.has_ended |= !is_terminated;
         if line.is_empty() {

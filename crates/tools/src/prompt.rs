@@ -4,20 +4,20 @@
 //! it could not disable the echo.
 
 use super::input::remove_byte_order_marks;
-use super::print::eprint;
+use super::print::{emit, eprint};
 use etcd_cli::exit::Failure;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::os::fd::AsFd;
 
+/// A password has at most 72 bytes.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
 pub(crate) fn password(question: &str) -> Result<Vec<u8>, Failure> {
-    let mut out = std::io::stdout();
-    write!(out, "{question}")?;
-    out.flush()?;
+    emit(question)?;
     let response = without_echo(read_line);
-    writeln!(out)?;
-    out.flush()?;
+    emit("\n")?;
     response.map_err(Failure::error)
 }
 
@@ -51,6 +51,11 @@ pub(crate) fn read_line() -> std::io::Result<Vec<u8>> {
     let mut byte = [0];
     let mut input = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
     while read_byte(&mut input, &mut byte)? && byte[0] != b'\n' {
+        if line.len() == ANSWER_BYTES_MAX {
+            return Err(std::io::Error::other(format!(
+                "a line of standard input is longer than {ANSWER_BYTES_MAX} bytes: check the input"
+            )));
+        }
         line.push(byte[0]);
     }
     remove_byte_order_marks(&mut line)?;

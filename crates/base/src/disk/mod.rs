@@ -26,7 +26,7 @@ mod unreadable;
 mod wait;
 
 use std::fmt::Debug;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Read};
 use std::path::{Path, PathBuf};
 
 pub use links::follow_links;
@@ -131,6 +131,23 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let read = file.read_at(&mut content, 0)?;
     content.truncate(read);
     Ok(Some(content))
+}
+
+/// The size of a file that the operator names in a setting. It suffices for a public CA's CRL, and
+/// for the program of a unit.
+const NAMED_FILE_BYTES_MAX: u64 = 128 << 20;
+
+/// Like [`std::fs::read`], for a path that may lead to a database or a device by mistake.
+pub fn read_named_file(path: &Path) -> io::Result<Vec<u8>> {
+    let (file, mut content) = (std::fs::File::open(path)?, Vec::new());
+    if file.metadata()?.len() >= NAMED_FILE_BYTES_MAX
+        || file.take(NAMED_FILE_BYTES_MAX).read_to_end(&mut content)? as u64 == NAMED_FILE_BYTES_MAX
+    {
+        let mebibytes = NAMED_FILE_BYTES_MAX >> 20;
+        let text = format!("the file has {mebibytes} MiB or more: check the path");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
+    }
+    Ok(content)
 }
 
 /// The result of [`DiskFile::read_cached`].

@@ -1,7 +1,6 @@
 //! Predicts from local files whether the other side of a connection will reject a certificate.
 //! Unreadable files pass, because loading them reports that.
 
-use std::fs;
 use std::path::Path;
 
 use rustls::crypto::CryptoProvider;
@@ -23,7 +22,7 @@ pub enum Roots<'a> {
 }
 
 fn chain_in(path: &Path) -> Vec<CertificateDer<'static>> {
-    let file = fs::read(path).unwrap_or_default();
+    let file = etcd_base::disk::read_named_file(path).unwrap_or_default();
     let (found, _) = pem::certificates(&file, None).unwrap_or_default();
     found.into_iter().map(|it| it.item).collect()
 }

@@ -1,5 +1,6 @@
 //! Reads certificates, keys, CAs and revocation lists, and detects changed files.
 
+use etcd_base::disk::read_named_file;
 use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -122,7 +123,7 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
 }
 
 fn read(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| TlsError::Open {
+    read_named_file(path).map_err(|source| TlsError::Open {
         file,
         path: path.to_owned(),
         source,

@@ -19,7 +19,7 @@
 //! that was cut off is invalid. It has no revisions, so equal keys give an equal file.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -216,6 +216,19 @@ impl<'de> Visitor<'de> for Lines {
             "a value that is JSON must be in double quotes, with \\\" for its own",
         ))
     }
+}
+
+/// Reads a file for [`parse`]. Of one that is no JSON, such as a snapshot, the beginning suffices
+/// to refuse it.
+pub(super) fn read(mut input: impl io::Read) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    input.by_ref().take(4096).read_to_end(&mut content)?;
+    let (text, ..) = encoding_rs::UTF_8.decode(&content);
+    let first = text.trim_ascii_start().chars().next();
+    if matches!(first, None | Some('{' | '[')) {
+        input.read_to_end(&mut content)?;
+    }
+    Ok(content)
 }
 
 pub(super) fn parse(content: &[u8]) -> Result<KeyFile, MalformedFile> {

@@ -1,12 +1,13 @@
 //! `put`.
 
 use crate::global::GlobalFlags;
+use crate::input::InputLimit;
 use crate::print::eprint;
 use etcd_base::go::parse_int;
 use etcd_base::pb::etcdserverpb::PutRequest;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Arg, Command, Flag, Flags, Invocation};
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 
 pub(super) static COMMAND: Command = Command {
     name: "put",
@@ -40,7 +41,11 @@ $ put <key> < file",
 };
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let request = request(&invocation.args, &invocation.flags)?;
+    let request = request(
+        &invocation.args,
+        &invocation.flags,
+        InputLimit::of(&invocation.flags),
+    )?;
     if let Some(ignored) = invocation.args.get(2) {
         let ignored = String::from_utf8_lossy(ignored);
         eprint(format_args!(
@@ -53,7 +58,11 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 /// Builds the request from arguments and flags. Reads a missing value from standard input.
-pub(super) fn request(args: &[Arg], flags: &Flags) -> Result<PutRequest, Failure> {
+pub(super) fn request(
+    args: &[Arg],
+    flags: &Flags,
+    mut limit: InputLimit,
+) -> Result<PutRequest, Failure> {
     let missing =
         || Failure::args("put command needs 1 argument and input from stdin or 2 arguments");
     let key = args.first().ok_or_else(missing)?;
@@ -68,8 +77,9 @@ pub(super) fn request(args: &[Arg], flags: &Flags) -> Result<PutRequest, Failure
         Some(value) => value.clone(),
         None => {
             let mut input = Vec::new();
-            match std::io::stdin().lock().read_to_end(&mut input) {
-                Ok(1..) => input,
+            match limit.read(std::io::stdin(), |it| it.read_to_end(&mut input)) {
+                Ok(()) if !input.is_empty() => input,
+                Err(error) if error.kind() == ErrorKind::FileTooLarge => return Err(error.into()),
                 _ => return Err(missing()),
             }
         }

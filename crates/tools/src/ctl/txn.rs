@@ -4,7 +4,7 @@
 
 use super::{del, get, put, words};
 use crate::global::GlobalFlags;
-use crate::input::Lines;
+use crate::input::{InputLimit, Lines};
 use crate::past::Location;
 use crate::print;
 use crate::print::eprint;
@@ -61,7 +61,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Ok(())
         }
     };
-    let request = read(&mut Lines::open()?, prompt)?;
+    let request = read(&mut Lines::open(InputLimit::of(&invocation.flags))?, prompt)?;
     display.show(&client.txn(request, None).await?)
 }
 
@@ -72,9 +72,10 @@ fn read<R: Read>(
     prompt("compares:")?;
     let compare = section(lines, parse_compare)?;
     prompt("success requests (get, put, del):")?;
-    let success = section(lines, parse_request)?;
+    let limit = lines.limit;
+    let success = section(lines, |line| parse_request(line, limit))?;
     prompt("failure requests (get, put, del):")?;
-    let failure = section(lines, parse_request)?;
+    let failure = section(lines, |line| parse_request(line, limit))?;
     if !lines.is_terminal && lines.has_text_left() {
         let text = format!(
             "more text after line {}, where the third and last section ends: remove empty lines within sections, \
@@ -112,7 +113,7 @@ fn invalid(what: &str, line: &[u8]) -> Failure {
 }
 
 /// Parses `put k v`, `get k` or `del k` with the flags of these commands.
-fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
+fn parse_request(line: &[u8], limit: InputLimit) -> Result<pb::RequestOp, Failure> {
     let words = words::split(line)?;
     if words.len() < 2 {
         return Err(invalid("invalid txn compare request", line));
@@ -131,7 +132,7 @@ fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         return Err(unknown());
     };
     let request = match path.command().name {
-        "put" => Request::RequestPut(put::request(&args, &flags)?),
+        "put" => Request::RequestPut(put::request(&args, &flags, limit)?),
         "get" => {
             if flags.is_given(AT.name) || Location::of(&flags)? != Location::Cluster {
                 return Err(Failure::args(
@@ -327,7 +328,7 @@ mod tests {
 
     #[test]
     fn requests_have_the_flags_of_their_commands() {
-        let request = parse_request(br#"del k9 --prefix --prev-kv"#)
+        let request = parse_request(br#"del k9 --prefix --prev-kv"#, InputLimit::DEFAULT)
             .unwrap()
             .request
             .unwrap();
@@ -339,12 +340,20 @@ mod tests {
             (&b"k9"[..], &b"k:"[..])
         );
         assert!(delete.prev_kv);
-        let request = parse_request(br#"put k -- -v"#).unwrap().request.unwrap();
+        let request = parse_request(br#"put k -- -v"#, InputLimit::DEFAULT)
+            .unwrap()
+            .request
+            .unwrap();
         let Request::RequestPut(put) = request else {
             panic!("{request:?}")
         };
         assert_eq!(put.value, &b"-v"[..]);
-        let message = |line: &[u8]| parse_request(line).unwrap_err().message.unwrap();
+        let message = |line: &[u8]| {
+            parse_request(line, InputLimit::DEFAULT)
+                .unwrap_err()
+                .message
+                .unwrap()
+        };
         assert_eq!(message(b"get"), "invalid txn compare request: get");
         assert_eq!(message(b"bogus k1"), "invalid txn request: bogus k1");
     }

@@ -8,72 +8,14 @@ use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::pb::inspectpb::LevelRequest;
 use etcd_cli::counted;
 use etcd_client::{ALL_KEYS, Client, Deadline, prefix_end};
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// Up to this size, keys and values are read to draw their tree.
 const VALUES_BYTES_MAX: u64 = 16 << 20;
 /// Number of keys and branches asked for at once.
 const ROWS_MAX: u32 = 1000;
-
-/// A branch, a key, or both.
-#[derive(Default)]
-struct KeyTreeNode {
-    children: BTreeMap<String, KeyTreeNode>,
-    keys: usize,
-    bytes: u64,
-}
-
-impl KeyTreeNode {
-    fn add(&mut self, path: &[&str], bytes: u64) {
-        self.keys += 1;
-        self.bytes += bytes;
-        if let [first, rest @ ..] = path {
-            self.children
-                .entry((*first).to_owned())
-                .or_default()
-                .add(rest, bytes);
-        }
-    }
-
-    fn draw(&self, out: &mut String, indent: &str) {
-        let last = self.children.len().saturating_sub(1);
-        for (index, (name, child)) in self.children.iter().enumerate() {
-            let (branch, below) = if index == last {
-                ("└── ", "    ")
-            } else {
-                ("├── ", "│   ")
-            };
-            let mut label = name.clone();
-            let mut node = child;
-            // A branch whose only child is a branch shares a line with it.
-            while let Some((name, only)) = node.only_branch() {
-                label.push_str(name);
-                node = only;
-            }
-            let _ = writeln!(out, "{indent}{branch}{label}  {}", node.size());
-            node.draw(out, &format!("{indent}{below}"));
-        }
-    }
-
-    fn only_branch(&self) -> Option<(&String, &KeyTreeNode)> {
-        let (name, child) = self.children.iter().next()?;
-        (self.children.len() == 1 && child.keys == self.keys && !child.children.is_empty())
-            .then_some((name, child))
-    }
-
-    fn size(&self) -> String {
-        if self.children.is_empty() {
-            HumanBytes(self.bytes).to_string()
-        } else {
-            self.total()
-        }
-    }
-
-    fn total(&self) -> String {
-        format!("{}, {}", counted(self.keys, "key"), HumanBytes(self.bytes))
-    }
-}
+/// Each level takes a request with its whole prefix, so deeper trees are read with their values.
+const TREE_LEVELS_MAX: usize = 100;
 
 /// Formats keys as a tree.
 pub(super) fn draw(pairs: &[KeyValue]) -> String {
@@ -85,16 +27,52 @@ pub(super) fn draw(pairs: &[KeyValue]) -> String {
     draw_sizes(keys)
 }
 
-/// Formats keys with their sizes as a tree.
+/// Formats keys with their sizes as a tree. A key can have any number of slashes, so there is no
+/// recursion, and no node for each of them: a branch is a run of the sorted keys.
 fn draw_sizes(keys: impl Iterator<Item = (Bytes, u64)>) -> String {
-    let mut root = KeyTreeNode::default();
-    for (key, bytes) in keys {
-        let key = key.escape_ascii().to_string();
-        let path: Vec<&str> = key.split_inclusive('/').collect();
-        root.add(&path, bytes);
+    let mut keys = Vec::from_iter(keys.map(|(key, bytes)| (key.escape_ascii().to_string(), bytes)));
+    keys.sort_unstable();
+    let total = |keys: &[(String, u64)]| {
+        let bytes = HumanBytes(keys.iter().map(|(_, bytes)| bytes).sum());
+        format!("{}, {bytes}", counted(keys.len(), "key"))
+    };
+    let mut out = total(&keys) + "\n";
+    // For each open branch: the keys that are left, and the length of its prefix.
+    let mut branches = vec![(&keys[..], 0)];
+    while let Some((left, start)) = branches.pop() {
+        let Some((first, bytes)) = left.first() else {
+            continue;
+        };
+        let Some(name) = first[start..].split_inclusive('/').next() else {
+            // This key is the branch itself.
+            branches.push((&left[1..], start));
+            continue;
+        };
+        let (own, left) = left.split_at(if name.ends_with('/') {
+            left.partition_point(|(key, _)| key[start..].starts_with(name))
+        } else {
+            1
+        });
+        let above = branches.iter().map(|(left, _)| left.is_empty());
+        out.extend(above.map(|is_last| if is_last { "    " } else { "│   " }));
+        out += if left.is_empty() {
+            "└── "
+        } else {
+            "├── "
+        };
+        branches.push((left, start));
+        let last = &own[own.len() - 1].0[start..];
+        if last == name {
+            let _ = writeln!(out, "{name}  {}", HumanBytes(*bytes));
+            continue;
+        }
+        // A branch whose only child is a branch shares a line with it.
+        let pairs = first[start..].bytes().zip(last[..last.len() - 1].bytes());
+        let shared = &last[..pairs.take_while(|(one, other)| one == other).count()];
+        let label = &shared[..shared.rfind('/').map_or(0, |at| at + 1)];
+        let _ = writeln!(out, "{label}  {}", total(own));
+        branches.push((own, start + label.len()));
     }
-    let mut out = root.total() + "\n";
-    root.draw(&mut out, "");
     out
 }
 
@@ -137,15 +115,18 @@ pub(super) async fn without_values(
     if level(&prefix, Bytes::new()).await?.total?.live_bytes < VALUES_BYTES_MAX {
         return None;
     }
-    let (mut keys, mut levels) = (Vec::new(), vec![prefix]);
-    while let Some(prefix) = levels.pop() {
+    let (mut keys, mut levels) = (Vec::new(), vec![(prefix, 0)]);
+    while let Some((prefix, depth)) = levels.pop() {
+        if depth == TREE_LEVELS_MAX {
+            return None;
+        }
         let mut next = Bytes::new();
         loop {
             let part = level(&prefix, next).await?;
             for row in part.rows {
                 // A key may end with a slash, too, and is then named like its level.
                 if row.name.len() > prefix.len().max(1) && row.name.ends_with(b"/") {
-                    levels.push(row.name)
+                    levels.push((row.name, depth + 1))
                 } else {
                     keys.push((row.name, row.usage?.live_bytes))
                 }
@@ -163,6 +144,24 @@ pub(super) async fn without_values(
 mod tests {
     use super::*;
     use etcd_base::pb::KeyValueFields;
+
+    #[test]
+    fn a_key_may_also_be_a_branch() {
+        let keys = ["a", "a/", "a/b/", "a/b/c/d", "a/b/c/e/", "b//"];
+        assert_eq!(
+            draw_sizes(keys.into_iter().map(|key| (key.into(), 1))),
+            "6 keys, 6 B
+├── a  1 B
+├── a/  4 keys, 4 B
+│   └── b/  3 keys, 3 B
+│       └── c/  2 keys, 2 B
+│           ├── d  1 B
+│           └── e/  1 B
+└── b/  1 key, 1 B
+    └── /  1 B
+"
+        );
+    }
 
     #[test]
     fn branches_show_what_is_under_them() {

@@ -1,7 +1,6 @@
 //! `import`: writes the keys of a file, with the plan and the guards of a restore.
 
 use std::ffi::OsStr;
-use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -74,12 +73,11 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> Result<KeyFile, Failure> {
-    let mut content = Vec::new();
-    let read = match path.as_os_str().as_bytes() {
-        b"-" => std::io::stdin().read_to_end(&mut content),
-        _ => std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut content)),
+    let content = match path.as_os_str().as_bytes() {
+        b"-" => key_file::read(std::io::stdin()),
+        _ => std::fs::File::open(path).and_then(key_file::read),
     };
-    read.map_err(|error| Failure::error(path_error("read", path, &error)))?;
+    let content = content.map_err(|error| Failure::error(path_error("read", path, &error)))?;
     key_file::parse(&content).map_err(|error| {
         let name = quote(path.as_os_str().as_bytes());
         Failure::new(

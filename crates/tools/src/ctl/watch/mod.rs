@@ -8,7 +8,7 @@ use super::get::range;
 use super::{child, words};
 use crate::global::GlobalFlags;
 use crate::global::needs_fragments;
-use crate::input::Lines;
+use crate::input::{InputLimit, Lines};
 use crate::print::{Display, eprint, event_type, say};
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -147,7 +147,7 @@ async fn interactive(
 ) -> Result<(), Failure> {
     let (client, display) = invocation.connect().await?;
     let stream = client.watch_stream(true);
-    let mut lines = read_lines()?;
+    let mut lines = read_lines(InputLimit::of(&invocation.flags))?;
     // The program exits if the command of a watch fails.
     let (failed, mut failures) = mpsc::channel(1);
     loop {
@@ -201,11 +201,12 @@ async fn interactive(
 }
 
 /// Reads lines on a separate thread, since reading blocks and the watches must continue.
-fn read_lines() -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, Failure> {
-    let mut lines = Lines::open()?;
+fn read_lines(limit: InputLimit) -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, Failure> {
+    let mut lines = Lines::open(limit)?;
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         while let Some(line) = lines.next_line().transpose() {
+            lines.limit = limit;
             // As in etcd, a line that may have been cut off is not run.
             let is_cut_off = lines.has_ended && line.is_ok();
             if is_cut_off || sender.blocking_send(line).is_err() {
