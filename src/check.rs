@@ -590,7 +590,7 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
         }
         true if is_open => return None,
         // An earlier start may have founded an empty cluster there.
-        true => (!may_have_keys(&RealDisk, &next_wal)).then_some(true)?,
+        true => (!may_have_keys(&next_wal)).then_some(true)?,
     };
     let (open, kind, option, configured) =
         match running.member_dir.as_ref().filter(|it| **it != member_dir) {
@@ -608,8 +608,7 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
         let fix = config.settings.assign(option, &open.to_string_lossy());
         fix.remarking("to move the data or to start empty, stop the member first")
     };
-    let is_error =
-        is_empty && check.is_data_dir_known && may_have_keys(&RealDisk, &running.resolve(open_wal));
+    let is_error = is_empty && check.is_data_dir_known && may_have_keys(&running.resolve(open_wal));
     let problem = Diagnostic::warning(Code::AbandonedData, text).with_fix(fix);
     Some(
         problem

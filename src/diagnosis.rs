@@ -19,7 +19,6 @@ mod tests;
 
 use futures_util::future::join_all;
 
-use etcd_base::disk::RealDisk;
 use etcd_config::Config;
 use etcd_datadir::migration::may_have_client_data;
 use etcd_platform::diagnostic::Diagnostic;
@@ -50,8 +49,7 @@ pub(crate) async fn diagnose(
         _ if has_keys || !situation.may_need_reset(&peers) => true,
         _ => {
             let wal_dir = config.member.wal_dir();
-            let read =
-                tokio::task::spawn_blocking(move || may_have_client_data(&RealDisk, &wal_dir));
+            let read = tokio::task::spawn_blocking(move || may_have_client_data(&wal_dir));
             read.await.unwrap_or(true)
         }
     };

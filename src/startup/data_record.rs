@@ -145,7 +145,7 @@ impl Place {
     }
 
     fn may_have_keys(&self) -> bool {
-        may_have_keys(&RealDisk, &self.wal_dir())
+        may_have_keys(&self.wal_dir())
     }
 
     fn read(&self, config: &Config) -> Result<Option<(Owner, StoredMember)>, BoxError> {

@@ -47,7 +47,7 @@ fn find(config: &Config) -> Option<(Diagnostic, MemberState, bool)> {
     // Only clients fill a segment. Reading them all would keep up to 320 MB of memory for good.
     let files = wal_dir.read_dir().ok()?.flatten();
     let segments = files.filter(|it| it.path().extension().is_some_and(|end| end == "wal"));
-    if segments.count() > 1 || may_have_keys(&RealDisk, &wal_dir) {
+    if segments.count() > 1 || may_have_keys(&wal_dir) {
         return None;
     }
     let stored = summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max()).ok()??;
@@ -60,6 +60,6 @@ fn find(config: &Config) -> Option<(Diagnostic, MemberState, bool)> {
         history,
     );
     // `etcd cluster` manages the data of an enrolled host.
-    let is_kept = config.is_enrolled() || may_have_client_data(&RealDisk, &wal_dir);
+    let is_kept = config.is_enrolled() || may_have_client_data(&wal_dir);
     Some((problem, state, is_kept))
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use super::members::History;
 use super::snap_file;
-use etcd_base::disk::Disk;
+use etcd_base::disk::{Disk, RealDisk};
 use etcd_base::pb::raftpb::{Entry, EntryType};
 use etcd_base::types::{BoxError, MemberId, RestoreId};
 use etcd_core::machine::{Command, Request, V2Change};
 use etcd_core::membership::Membership;
 use etcd_storage::store::{self, Bucket, Rescue};
-use etcd_storage::wal::{self, Recovered, WalError, WalSnapshot};
+use etcd_storage::wal::{self, LogTailer, Recovered, WalError, WalSnapshot};
 
 #[derive(Debug)]
 pub struct StoredMember {
@@ -130,21 +130,30 @@ pub fn has_every_entry(disk: &dyn Disk, wal_dir: &Path) -> Result<bool, WalError
 
 /// False only if the WAL proves that no key was ever written. The database of a running member
 /// cannot be read.
-pub fn may_have_keys(disk: &dyn Disk, wal_dir: &Path) -> bool {
-    let may_put = |entry: &Entry| match Request::of_entry(entry) {
+pub fn may_have_keys(wal_dir: &Path) -> bool {
+    may_have(wal_dir, |entry| match Request::of_entry(entry) {
         Some(request) => matches!(request.command, Command::Put(_) | Command::Txn(_)),
         None => V2Change::of_entry(entry).is_some(),
-    };
-    let log = wal::read(disk, wal_dir, &WalSnapshot::default());
-    log.map_or(true, |log| {
-        !is_whole_history(&log) || log.entries.iter().any(may_put)
     })
 }
 
 /// Like [`may_have_keys`], but users, roles and leases count too.
-pub fn may_have_client_data(disk: &dyn Disk, wal_dir: &Path) -> bool {
-    let log = wal::read(disk, wal_dir, &WalSnapshot::default());
-    !log.is_ok_and(|log| is_whole_history(&log) && log.entries.iter().all(is_housekeeping))
+pub fn may_have_client_data(wal_dir: &Path) -> bool {
+    may_have(wal_dir, |entry| !is_housekeeping(entry))
+}
+
+fn may_have(wal_dir: &Path, is_wanted: fn(&Entry) -> bool) -> bool {
+    // A large log has such an entry near its beginning, and need not be held in memory.
+    let mut committed = LogTailer::new(Arc::new(RealDisk), wal_dir, 1);
+    while let Ok(Some(entries)) = committed.read((u64::MAX, 0), 1 << 20)
+        && !entries.is_empty()
+    {
+        if entries.iter().any(is_wanted) {
+            return true;
+        }
+    }
+    let log = wal::read(&RealDisk, wal_dir, &WalSnapshot::default());
+    !log.is_ok_and(|log| is_whole_history(&log) && !log.entries.iter().any(is_wanted))
 }
 
 fn is_whole_history(log: &Recovered) -> bool {

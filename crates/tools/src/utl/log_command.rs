@@ -4,7 +4,8 @@
 //! A replay requires the preceding state, which a member has only if its WAL reaches back to the
 //! cluster's bootstrap. Otherwise only the requests are shown.
 
-use std::io::{self, BufWriter, StdoutLock, Write};
+use std::collections::VecDeque;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use etcd_archive::{
     TimeBounds, TimelineId, at_millisecond, local,
 };
 use etcd_base::go::escape_controls;
+use etcd_base::terminal::TextOutput;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_core::machine::Request;
@@ -120,7 +122,7 @@ fn read_member(
     query: ChangeQuery<'_>,
     listing: &mut Listing,
 ) -> Result<(), Failure> {
-    let member = MemberLog::read(wal_dir).map_err(Failure::error)?;
+    let mut member = MemberLog::open(wal_dir).map_err(Failure::error)?;
     let scratch = past::scratch(Interruption::EndsProcess)?;
     let state = scratch.path().join("state");
     let replay = member
@@ -128,7 +130,14 @@ fn read_member(
         .then(|| Replay::begin_empty(&state));
     let mut replay = replay.transpose().map_err(Failure::error)?;
     let (mut requested, mut time, mut uncertain) = (RequestedChanges::new(selector), None, 0_u64);
-    for entry in member.entries {
+    let mut entries = VecDeque::new();
+    loop {
+        if entries.is_empty() {
+            entries = member.read().map_err(Failure::error)?.into();
+        }
+        let Some(entry) = entries.pop_front() else {
+            break;
+        };
         let is_certain = entry.index <= member.last_certain;
         let archived = ArchivedEntry {
             request: Request::of_entry(&entry),
@@ -214,7 +223,7 @@ impl Changed {
 /// Prints changes as they arrive. Only a table is kept, because it needs the widths of all rows.
 struct Listing {
     display: Display,
-    out: BufWriter<StdoutLock<'static>>,
+    out: TextOutput,
     rows: Vec<Vec<String>>,
     count: u64,
     /// The first and the last revision of each timeline that a restore has discarded.
@@ -228,7 +237,7 @@ impl Listing {
         }
         Ok(Self {
             display,
-            out: BufWriter::new(io::stdout().lock()),
+            out: TextOutput::lock(),
             rows: Vec::new(),
             count: 0,
             discarded: Vec::new(),

@@ -90,8 +90,10 @@ impl RequestedChanges {
             self.detach(key);
         }
         if !put.ignore_lease && put.lease != 0 {
+            // A slice would keep the value in memory.
+            let key = Bytes::copy_from_slice(key);
             self.leases.insert(key.clone(), put.lease);
-            self.keys.insert((put.lease, key.clone()));
+            self.keys.insert((put.lease, key));
         }
         asked.push((key.clone(), what.to_owned()));
     }

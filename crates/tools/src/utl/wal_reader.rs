@@ -1,17 +1,25 @@
 //! Reads the WAL files of a member, which may be running: nothing is locked or changed.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use etcd_base::disk::RealDisk;
 use etcd_base::pb::raftpb::{Entry, EntryType};
-use etcd_base::types::RestoreId;
-use etcd_storage::wal::{self, Recovered, WalError, WalSnapshot};
+use etcd_base::types::{BoxError, RestoreId};
+use etcd_storage::wal::{self, LogTailer, Recovered, WalError};
 
-/// What a member's log still has.
+/// Entries are read this many bytes at a time.
+const STEP_BYTES: usize = 1 << 20;
+
+/// What a member's log still has: consecutive entries, without gaps.
 pub(super) struct MemberLog {
-    /// Consecutive entries, without gaps.
-    pub(super) entries: Vec<Entry>,
-    /// Whether the cluster began with them, with nothing before.
+    /// Reads the entries up to the last snapshot record, which can be gigabytes.
+    older: LogTailer,
+    /// The index and term of that record.
+    mark: (u64, u64),
+    /// The entries after it, which a start of the member holds in memory too.
+    newer: Vec<Entry>,
+    /// Whether the cluster began with the entries, with nothing before.
     pub(super) starts_at_bootstrap: bool,
     /// The last entry of which this log says that it is committed, or that cannot be replaced by
     /// others.
@@ -19,30 +27,44 @@ pub(super) struct MemberLog {
 }
 
 impl MemberLog {
-    /// Reads the log in a directory as far back as possible.
-    pub(super) fn read(directory: &Path) -> Result<Self, WalError> {
+    /// Opens the log in a directory as far back as possible.
+    pub(super) fn open(directory: &Path) -> Result<Self, WalError> {
         let metadata = wal::metadata(&RealDisk, directory)?;
-        let of = |log: Recovered, starts_at_bootstrap| Self {
-            last_certain: last_certain(&log),
-            entries: log.entries,
-            starts_at_bootstrap,
-        };
-        let bootstrap = wal::read(&RealDisk, directory, &WalSnapshot::default());
-        // The log of a restored cluster begins as well, but not with an empty state.
-        if let Ok(log) = bootstrap {
-            return Ok(of(log, metadata.restore_id == Some(RestoreId::default())));
-        }
         let mut marks = wal::valid_snapshots(&RealDisk, directory)?;
         marks.sort_by_key(|mark| mark.index);
-        let mut last = bootstrap;
-        for mark in marks {
-            last = wal::read(&RealDisk, directory, &mark);
-            // Where the leader's snapshot took the place of entries, the log has a gap.
-            if last.is_ok() {
-                break;
+        let last = marks.last().cloned().unwrap_or_default();
+        let newer = wal::read(&RealDisk, directory, &last)?;
+        let after = |index: u64| LogTailer::new(Arc::new(RealDisk), directory, index + 1);
+        let (mark, mut start) = ((last.index, last.term), 0);
+        let mut trial = after(start);
+        while trial.next_index() <= last.index {
+            // Where files were purged, or the leader's snapshot took the place of entries, the log
+            // has a gap.
+            if trial.read(mark, STEP_BYTES)?.is_none_or(|it| it.is_empty()) {
+                let next = marks.iter().find(|it| it.index >= trial.next_index());
+                start = next.unwrap_or(&last).index;
+                trial = after(start);
             }
         }
-        last.map(|log| of(log, false))
+        Ok(Self {
+            older: after(start),
+            mark,
+            // The log of a restored cluster begins as well, but not with an empty state.
+            starts_at_bootstrap: start == 0 && metadata.restore_id == Some(RestoreId::default()),
+            last_certain: last_certain(&newer),
+            newer: newer.entries,
+        })
+    }
+
+    /// The next entries; none at the end.
+    pub(super) fn read(&mut self) -> Result<Vec<Entry>, BoxError> {
+        if self.older.next_index() > self.mark.0 {
+            return Ok(std::mem::take(&mut self.newer));
+        }
+        let entries = self.older.read(self.mark, STEP_BYTES)?;
+        let entries = entries.filter(|entries| !entries.is_empty());
+        Ok(entries
+            .ok_or("the member has deleted its oldest WAL file meanwhile: repeat the command")?)
     }
 }
 

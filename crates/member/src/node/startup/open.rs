@@ -196,6 +196,10 @@ pub fn has_begun(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<b
     if Store::exists(disk, member_dir) {
         return Ok(true);
     }
+    // Only committed entries get a snapshot record, so those before it need not be read.
+    if wal::last_snapshot(disk, wal_dir).is_ok_and(|mark| mark.is_some_and(|it| it.index > 0)) {
+        return Ok(true);
+    }
     // Errors are reported when the log is opened.
     let log = wal::read(disk, wal_dir, &WalSnapshot::default());
     Ok(log.map_or(true, |log| log.hard_state.commit > 0))
