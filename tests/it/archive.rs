@@ -167,7 +167,7 @@ fn stop(mut archiver: Child) {
     assert!(archiver.wait().expect("wait").success());
 }
 
-fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
+pub fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for chain in fs::read_dir(directory).into_iter().flatten().flatten() {
         let files = fs::read_dir(chain.path()).into_iter().flatten().flatten();

@@ -23,14 +23,20 @@ fn bash(script: &str) -> Result<String, String> {
     }
 }
 
-/// Every command in the generated reference and their parents, with the name and the value type of
-/// each flag in their help.
-fn commands() -> Vec<(&'static str, Vec<(String, String)>)> {
+/// Every command in the generated reference.
+pub fn names() -> impl Iterator<Item = &'static str> {
     let pages = [
         include_str!("../../docs/reference/etcd.md"),
         include_str!("../../docs/reference/etcdctl.md"),
         include_str!("../../docs/reference/etcdutl.md"),
     ];
+    let lines = pages.into_iter().flat_map(str::lines);
+    let cells = lines.filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    cells.filter(|it| it.starts_with("etcd"))
+}
+
+/// Every command and their parents, with the name and the value type of each flag in their help.
+fn commands() -> Vec<(&'static str, Vec<(String, String)>)> {
     let flag = |line: &str| {
         let mut words = line
             .get(6..)
@@ -39,12 +45,9 @@ fn commands() -> Vec<(&'static str, Vec<(String, String)>)> {
             .map(str::to_owned);
         Some((words.next()?, words.next().unwrap_or_default()))
     };
-    let mut names = BTreeSet::new();
-    for line in pages.iter().flat_map(|page| page.lines()) {
-        let name = line.strip_prefix("| `").and_then(|it| it.split('`').next());
-        let with_parents = successors(name, |it| Some(it.rsplit_once(' ')?.0));
-        names.extend(with_parents.filter(|it| it.contains(' ') && *it != "etcdctl options"));
-    }
+    let with_parents = |name| successors(Some(name), |it: &&str| Some(it.rsplit_once(' ')?.0));
+    let mut names = BTreeSet::from_iter(names().flat_map(with_parents));
+    names.retain(|it| it.contains(' ') && *it != "etcdctl options");
     let commands: Vec<(_, Vec<_>)> = names
         .into_iter()
         .map(|name| {

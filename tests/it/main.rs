@@ -4,6 +4,7 @@
 
 mod advice;
 mod archive;
+mod awkward_names;
 mod backup_health;
 mod backup_service;
 mod browser;
@@ -36,6 +37,7 @@ mod ml_dsa;
 mod one_connection;
 mod options;
 mod origins;
+mod oversized;
 mod package;
 mod peer_check;
 mod proxy;

@@ -4,7 +4,7 @@
 mod automation;
 mod day_two;
 mod findings;
-mod host;
+pub mod host;
 mod keys;
 mod mistakes;
 mod network;
