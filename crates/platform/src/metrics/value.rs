@@ -235,6 +235,20 @@ impl Metric for Histogram {
 /// values all read `other`: clients must not be able to increase memory usage by inventing label
 /// values.
 const SERIES_MAX: usize = 1000;
+/// Longer label values are cut, for the same reason.
+const LABEL_BYTES_MAX: usize = 1024;
+
+/// The labels of a series, which may be a client's text. The encoders escape them.
+fn label_values(values: &[impl AsRef<str>]) -> Vec<String> {
+    let cut = |value: &str| match value.len() {
+        ..=LABEL_BYTES_MAX => value.to_owned(),
+        _ => format!(
+            "{}...",
+            &value[..value.floor_char_boundary(LABEL_BYTES_MAX - 3)]
+        ),
+    };
+    values.iter().map(|value| cut(value.as_ref())).collect()
+}
 
 /// The series of a family whose label values are only known at run time, such as a peer's ID.
 pub struct Labelled<T> {
@@ -257,7 +271,7 @@ impl<T: Metric> Labelled<T> {
     /// on hot paths should keep the result.
     pub fn with(&self, values: &[&str]) -> Arc<T> {
         debug_assert_eq!(values.len(), self.names.len());
-        let key: Vec<String> = values.iter().map(|value| (*value).to_owned()).collect();
+        let key = label_values(values);
         if let Some(series) = self.series.read().get(&key) {
             return series.clone();
         }
@@ -273,9 +287,7 @@ impl<T: Metric> Labelled<T> {
     }
 
     pub fn remove(&self, values: &[&str]) {
-        self.series
-            .write()
-            .retain(|key, _| key.iter().ne(values.iter()));
+        self.series.write().remove(&label_values(values));
     }
 
     /// Removes the series whose label values are not wanted.
@@ -288,11 +300,16 @@ impl Labelled<FloatGauge> {
     /// Replaces all series. Beyond the maximum number, those with the lowest values are left out.
     pub fn set_all(&self, mut all: Vec<(Vec<String>, f64)>) {
         all.sort_unstable_by(|one, other| other.1.total_cmp(&one.1));
-        let series = all.into_iter().take(SERIES_MAX).map(|(labels, value)| {
-            let gauge = Arc::new(FloatGauge::new());
-            gauge.set(value);
-            (labels, gauge)
-        });
+        // Of series whose labels are cut to the same text, the last one stays.
+        let series = all
+            .into_iter()
+            .take(SERIES_MAX)
+            .rev()
+            .map(|(labels, value)| {
+                let gauge = Arc::new(FloatGauge::new());
+                gauge.set(value);
+                (label_values(&labels), gauge)
+            });
         *self.series.write() = series.collect();
     }
 }
@@ -300,14 +317,14 @@ impl Labelled<FloatGauge> {
 impl Labelled<Gauge> {
     /// Makes this the only series, with value 1, for families that carry information in a label.
     pub fn set_only(&self, values: &[&str]) {
-        let key = values.iter().map(|value| (*value).to_owned()).collect();
+        let key = label_values(values);
         let one = Arc::new(Gauge::new());
         one.set(1);
         *self.series.write() = BTreeMap::from([(key, one)]);
     }
     /// Sets the series with these label values to 1 and all others to 0.
     pub fn set_ones(&self, ones: impl IntoIterator<Item = Vec<String>>) {
-        let ones: BTreeSet<Vec<String>> = ones.into_iter().collect();
+        let ones: BTreeSet<Vec<String>> = ones.into_iter().map(|it| label_values(&it)).collect();
         for (values, gauge) in self.series.read().iter() {
             gauge.set(i64::from(ones.contains(values)));
         }
@@ -351,6 +368,18 @@ impl<T: Metric> Collect for Labelled<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_label_is_cut_between_characters() {
+        let family = Labelled::new(&["version"], Counter::new);
+        let long = "\u{e9}".repeat(LABEL_BYTES_MAX);
+        family.with(&[&format!("{long}1")]).inc();
+        family.with(&[&format!("{long}2")]).inc();
+        let cut = format!("{}...", &long[..LABEL_BYTES_MAX - 4]);
+        assert_eq!(family.with(&[&cut]).get(), 2);
+        family.remove(&[&long]);
+        assert!(family.series.read().is_empty());
+    }
 
     #[test]
     fn an_observation_counts_at_or_below_its_bound() {

@@ -29,6 +29,9 @@ pub use target::TargetError;
 /// How long a stopping member waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A longer header is ignored: each span in the exporter's queue has a copy of `tracestate`.
+const TRACE_HEADER_BYTES_MAX: usize = 4096;
+
 static TRACING: OnceLock<(SdkTracerProvider, SdkTracer)> = OnceLock::new();
 
 #[derive(Clone, Debug)]
@@ -186,7 +189,8 @@ struct Headers<'a>(&'a HeaderMap);
 
 impl Extractor for Headers<'_> {
     fn get(&self, key: &str) -> Option<&str> {
-        self.0.get(key)?.to_str().ok()
+        let text = self.0.get(key)?.to_str().ok();
+        text.filter(|text| text.len() <= TRACE_HEADER_BYTES_MAX)
     }
 
     fn keys(&self) -> Vec<&str> {
