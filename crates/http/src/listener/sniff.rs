@@ -24,7 +24,7 @@ pub(super) enum Protocol {
 
 /// Type of TLS handshake records.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Longest request line accepted.
+/// Of a longer request line, only the beginning is examined. HTTP has its own limit.
 const REQUEST_LINE_BYTES_MAX: usize = 4096;
 
 /// Reads until the protocol is known. Also returns the bytes read, which are part of the protocol.
@@ -57,7 +57,10 @@ fn decide(seen: &[u8]) -> Option<Protocol> {
         Some(end) if seen[..=end] == *PKI_PREAMBLE => Some(Protocol::Pki),
         Some(end) if is_http1_request_line(&seen[..end]) => Some(Protocol::Http1),
         Some(_) => Some(Protocol::Unknown),
-        None => (seen.len() >= REQUEST_LINE_BYTES_MAX).then_some(Protocol::Unknown),
+        None if seen.len() < REQUEST_LINE_BYTES_MAX => None,
+        // The space after a method.
+        None if seen.contains(&b' ') => Some(Protocol::Http1),
+        None => Some(Protocol::Unknown),
     }
 }
 
@@ -102,6 +105,8 @@ mod tests {
         decides(b"GET / HTTP/2.0\r\n\r\n", 16, Protocol::Unknown);
         decides(b"hello\r\nworld", 7, Protocol::Unknown);
         decides(&[b'a'; 5000], REQUEST_LINE_BYTES_MAX, Protocol::Unknown);
+        let long = format!("GET /{} HTTP/1.1\r\n", "a".repeat(5000));
+        decides(long.as_bytes(), REQUEST_LINE_BYTES_MAX, Protocol::Http1);
     }
 
     #[tokio::test]
