@@ -30,6 +30,10 @@ use etcd_base::footprint::Footprint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_storage::store::{Change, RevisionRow, StoreError};
 
+/// Matches of one revision's changes with watchers. Beyond it, those watchers get the revision from
+/// the history, a few at a time.
+const LIVE_HITS_MAX: usize = 1 << 20;
+
 /// A stream's slot in the hub; reused after the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StreamId(pub u32);
@@ -467,6 +471,9 @@ impl Hub {
         self.advance(revision);
 
         for Change { row, record, .. } in changes {
+            if self.scratch.hits.len() > LIVE_HITS_MAX {
+                self.leave_hits_to_history(revision);
+            }
             let first_hit = self.scratch.hits.len();
             let hits = &mut self.scratch.hits;
             self.live.holding(&self.watchers, &row.key, |at, watcher| {
@@ -482,6 +489,17 @@ impl Hub {
             self.fall_behind(watcher, revision);
         }
         Ok(())
+    }
+
+    fn leave_hits_to_history(&mut self, revision: i64) {
+        for (watcher, _) in std::mem::take(&mut self.scratch.hits) {
+            if self.watchers[watcher as usize].synced {
+                self.fall_behind(watcher, revision);
+            }
+        }
+        self.scratch.fields.clear();
+        self.scratch.revisions.clear();
+        self.scratch.unread.clear();
     }
 
     /// Moves the hub to `revision` without publishing the changes (because a snapshot was
