@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::rpc::revision_times::RevisionTime;
+use etcd_base::keys::ALL_KEYS;
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op,
@@ -132,6 +133,21 @@ pub(super) struct RevisionSearch {
     step_changes: usize,
 }
 
+/// Joins spans that overlap, since the history of each is read separately.
+fn disjoint(mut spans: Vec<KeySpan>) -> Vec<KeySpan> {
+    spans.sort_by_key(|span| (span.key.clone(), span.range_end.is_empty()));
+    spans.dedup_by(|next, last| {
+        let range = KeyRange::new(&last.key, &last.range_end);
+        let overlaps = range.contains(&next.key);
+        let is_longer = next.range_end == ALL_KEYS || next.range_end > last.range_end;
+        if overlaps && is_longer && range.end != RangeEnd::Unbounded {
+            last.range_end = next.range_end.clone();
+        }
+        overlaps
+    });
+    spans
+}
+
 impl RevisionSearch {
     /// `marks` are in order, and the last one is that of the view.
     pub(super) fn new(
@@ -171,7 +187,7 @@ impl RevisionSearch {
         let first_revision = revision.max(window[0].revision.max(view.compact_revision()) + 1);
         Self {
             view,
-            spans,
+            spans: disjoint(spans),
             time: 0,
             first_revision,
             window,
@@ -805,5 +821,20 @@ mod tests {
                 .undecided
                 .is_empty()
         );
+    }
+
+    #[test]
+    fn overlapping_spans_are_joined() {
+        let spans = |text: &'static str| {
+            let ends = text
+                .split(' ')
+                .map(|it| it.split_once('-').unwrap_or((it, "")));
+            Vec::from_iter(ends.map(|(key, end)| KeySpan {
+                key: key.into(),
+                range_end: end.into(),
+            }))
+        };
+        let given = spans("g g b b-d c-e c-d e z-y x-\0 y-z");
+        assert_eq!(disjoint(given), spans("b-e e g x-\0"));
     }
 }
