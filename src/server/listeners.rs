@@ -244,6 +244,7 @@ impl Serving {
                 let (services, node) = (services.clone(), node.clone());
                 let browsers = BrowserCertificates::new(config);
                 json_api(Backend {
+                    clients: Some(node.clients().clone()),
                     message_bytes_max: services.message_bytes_max(),
                     call: Box::new(move |remote, name, request| {
                         services.call(remote, name, request.map(CallBody::Right))

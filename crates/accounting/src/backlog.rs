@@ -4,6 +4,9 @@
 //! Each share is in three sums until it is dropped: the member's, its connection's and its
 //! account's. A connection may hold a multiple of what is still free, so the largest holder is
 //! rejected first. Its minimum is granted even if the backlog is full.
+//!
+//! What calls *keep* for as long as they last, such as watchers, can take half of the backlog. It
+//! has sums of its own, so that a burst of requests does not make a watch fail.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -24,6 +27,7 @@ const WINDOWS_BYTES_MAX: u64 = 192 << 20;
 
 pub(super) struct Backlog {
     bytes: AtomicU64,
+    kept_bytes: AtomicU64,
     bytes_max: u64,
 }
 
@@ -39,12 +43,13 @@ impl Backlog {
     pub(super) fn new(bytes_max: u64) -> Arc<Self> {
         Arc::new(Self {
             bytes: AtomicU64::new(0),
+            kept_bytes: AtomicU64::new(0),
             bytes_max,
         })
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes.load(Relaxed)
+        self.bytes.load(Relaxed) + self.kept_bytes.load(Relaxed)
     }
 
     /// Adds to the backlog, ignoring the limit.
@@ -67,11 +72,27 @@ impl Backlog {
     }
 
     pub(super) fn is_within_limit(&self, connection: &Connection) -> bool {
-        let free = self.bytes_max.saturating_sub(self.bytes());
-        connection.backlog_bytes().load(Relaxed)
-            <= free
-                .saturating_mul(CONNECTION_FACTOR)
-                .max(CONNECTION_BYTES_MIN)
+        let kept_bytes = self.kept_bytes.load(Relaxed).min(self.bytes_max / 2);
+        let free = (self.bytes_max - kept_bytes).saturating_sub(self.bytes.load(Relaxed));
+        may_hold(connection.backlog_bytes(), free)
+    }
+
+    /// The sums of which kept memory is a part.
+    pub(super) fn kept_sums<'a>(
+        &'a self,
+        connection: &'a Connection,
+        account: &'a Account,
+    ) -> [&'a AtomicU64; 3] {
+        [
+            &self.kept_bytes,
+            connection.kept_bytes(),
+            &account.backlog_bytes,
+        ]
+    }
+
+    pub(super) fn may_keep(&self, connection: &Connection) -> bool {
+        let free = (self.bytes_max / 2).saturating_sub(self.kept_bytes.load(Relaxed));
+        may_hold(connection.kept_bytes(), free)
     }
 
     /// Whether a request that does not fit the budget is received at once. A connection's first few
@@ -79,10 +100,17 @@ impl Backlog {
     /// it.
     pub(super) fn takes_whole(&self, connection: &Connection, bytes: u64) -> bool {
         let by_connection = connection.backlog_bytes().load(Relaxed);
-        let is_among_first =
-            by_connection + bytes <= FIRST_BYTES_MAX && self.bytes() + bytes <= self.bytes_max / 4;
+        let is_among_first = by_connection + bytes <= FIRST_BYTES_MAX
+            && self.bytes.load(Relaxed) + bytes <= self.bytes_max / 4;
         is_among_first || by_connection > WINDOWS_BYTES_MAX
     }
+}
+
+fn may_hold(by_connection: &AtomicU64, free: u64) -> bool {
+    by_connection.load(Relaxed)
+        <= free
+            .saturating_mul(CONNECTION_FACTOR)
+            .max(CONNECTION_BYTES_MIN)
 }
 
 impl BacklogShare {

@@ -23,6 +23,7 @@ struct ConnectionState {
     sent_bytes: AtomicU64,
     served: AtomicU32,
     backlog_bytes: AtomicU64,
+    kept_bytes: AtomicU64,
     writes: Arc<WriteOrders>,
     arrivals: Mutex<()>,
 }
@@ -71,6 +72,10 @@ impl Connection {
 
     pub(super) fn backlog_bytes(&self) -> &AtomicU64 {
         &self.0.backlog_bytes
+    }
+
+    pub(super) fn kept_bytes(&self) -> &AtomicU64 {
+        &self.0.kept_bytes
     }
 
     pub(super) fn writes(&self) -> &Arc<WriteOrders> {

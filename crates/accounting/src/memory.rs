@@ -102,6 +102,11 @@ impl Memory {
         result
     }
 
+    /// Whether the budget would charge less than this.
+    pub(super) fn is_large(&self, bytes: u64) -> bool {
+        self.budget.lock().charge(bytes) < bytes
+    }
+
     /// See [`Budget::may_fit`].
     pub(super) fn may_fit(&self, call: &dyn Claimant, purpose: Purpose, bytes: u64) -> bool {
         self.budget.lock().may_fit(holder(call), purpose, bytes)

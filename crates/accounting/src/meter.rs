@@ -75,6 +75,8 @@ pub(super) struct Call {
     is_abandoned: AtomicBool,
     /// The share and the size of a large request.
     pub(super) request: OnceLock<(ShareId, u64)>,
+    /// See [`Meter::keep`].
+    pub(super) kept_bytes: AtomicU64,
     /// The position of a write that has not been received yet.
     pub(super) early_write: Mutex<Option<OrderedWrite>>,
 }
@@ -87,6 +89,15 @@ impl Call {
                 "Clients", "Hosts", "Overview", "Quotas", "Samples", "Session",
             ]
             .contains(&self.operation())
+    }
+
+    /// Changes what it keeps.
+    pub(super) fn add_kept(&self, bytes: i64) {
+        let sums = (self.clients.backlog).kept_sums(&self.connection, self.account());
+        for sum in sums.into_iter().chain([&self.kept_bytes]) {
+            // The addition wraps, so a negative number subtracts.
+            sum.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
     }
 
     fn flush(&self) {
@@ -129,6 +140,9 @@ impl Claimant for Call {
 impl Drop for Call {
     fn drop(&mut self) {
         self.flush();
+        if let kept @ 1.. = *self.kept_bytes.get_mut() {
+            self.add_kept(-(kept as i64));
+        }
         let used = *self.used_nanoseconds.get_mut();
         if used < EXPENSIVE_NANOSECONDS_MIN || self.is_endless || self.is_polling() {
             return;
@@ -173,6 +187,7 @@ impl Meter {
             has_response_memory: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
             request: OnceLock::new(),
+            kept_bytes: AtomicU64::new(0),
             early_write: Mutex::new(None),
         })))
     }

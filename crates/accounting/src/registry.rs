@@ -75,6 +75,10 @@ impl Clients {
         })
     }
 
+    pub fn memory_budget_bytes(&self) -> u64 {
+        self.memory_budget_bytes
+    }
+
     /// What a stream may send before it is read.
     pub fn stream_window_bytes(&self) -> u32 {
         let bytes =

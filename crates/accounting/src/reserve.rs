@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tonic::Status;
 
 use super::backlog::BacklogShare;
 use super::memory::{Claimant, Reclaimer, Reservation};
@@ -112,6 +113,30 @@ impl Meter {
         }
     }
 
+    /// Counts memory until [`Self::release`] or the end of the call, or refuses it. Waiting would
+    /// not help, since such memory is kept for as long as its client likes.
+    pub fn keep(&self, bytes: usize) -> Result<(), Status> {
+        let Some(call) = &self.0 else {
+            return Ok(());
+        };
+        call.add_kept(bytes as i64);
+        if call.clients.backlog.may_keep(&call.connection) {
+            return Ok(());
+        }
+        self.release(bytes);
+        self.rejected(Limit::Memory);
+        Err(Status::resource_exhausted(
+            "etcdserver: the watchers and open calls of this connection take too much memory; cancel \
+             some, use shorter keys and headers, or raise the member's --memory-budget-bytes",
+        ))
+    }
+
+    pub fn release(&self, bytes: usize) {
+        self.0
+            .iter()
+            .for_each(|call| call.add_kept(-(bytes as i64)));
+    }
+
     /// Waits until a request of this size may be received. Meanwhile flow control holds back its
     /// sender.
     pub async fn expect_request(&self, bytes: usize) -> Result<RequestMemory, Overloaded> {
@@ -170,10 +195,19 @@ impl Meter {
             .inspect(|_| self.note_response_memory())
     }
 
-    /// Reserves memory for the response of a long read. The backlog limits how many calls wait for
-    /// it.
-    pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, Overloaded> {
-        self.reserve_to_send(Purpose::Response, bytes).await
+    /// Reserves memory for a long read that holds `bytes` besides its buffers. They are counted in
+    /// full, however many they are. The backlog limits how many calls wait for it.
+    pub async fn reserve_read(
+        &self,
+        bytes: u64,
+        buffered_bytes: u64,
+    ) -> Result<Reservation, Overloaded> {
+        let purpose = match &self.0 {
+            Some(call) if call.clients.memory.is_large(bytes) => Purpose::LargeRead,
+            _ => Purpose::Response,
+        };
+        self.reserve_to_send(purpose, bytes.saturating_add(buffered_bytes))
+            .await
     }
 
     pub fn try_reserve_stream(&self, bytes: usize) -> Option<Reservation> {
@@ -181,7 +215,7 @@ impl Meter {
             .inspect(|_| self.note_response_memory())
     }
 
-    /// Like [`Self::reserve_response`], for messages of a range stream.
+    /// Like [`Self::reserve_read`], for messages of a range stream.
     pub async fn reserve_stream(&self, bytes: u64) -> Result<Reservation, Overloaded> {
         self.reserve_to_send(Purpose::Stream, bytes).await
     }

@@ -99,6 +99,22 @@ pub fn read_too_slow() -> Status {
     )
 }
 
+/// A read that needs more memory than one request may have.
+pub fn read_too_large(bytes_max: u64) -> Status {
+    Status::resource_exhausted(format!(
+        "etcdserver: the response needs more than {bytes_max} bytes of memory; read in pages, put fewer ranges \
+         into one transaction, or raise the member's --memory-budget-bytes"
+    ))
+}
+
+/// A transaction whose puts would copy more values than one request may hold.
+pub fn kept_values_too_large(bytes_max: u64) -> Status {
+    Status::resource_exhausted(format!(
+        "etcdserver: the puts with ignore_value would copy more than {bytes_max} bytes; split the \
+         transaction, or raise the member's --memory-budget-bytes"
+    ))
+}
+
 impl IntoStatus for RejectedReport {
     fn into_status(self) -> Status {
         match self {

@@ -18,6 +18,7 @@ use etcd_base::pb::etcdserverpb::{
     RangeRequest, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
+use etcd_core::auth::Caller;
 use etcd_core::machine::{Command, Response, cost_bytes};
 use etcd_core::mvcc::{
     MvccError, Operations, check_delete, check_put, check_range, check_txn, is_read_only,
@@ -143,8 +144,22 @@ impl Services {
         self.check_quota(&command).await?;
         checked.map_err(status::of)?;
         let caller = self.caller(context).await?;
+        self.check_kept_values(&caller, &command)?;
         let response = self.propose_as(&context.meter, caller, command).await?;
         self.respond_to_write(context, response).await
+    }
+
+    /// Every member holds the copies that `ignore_value` makes until its next checkpoint.
+    fn check_kept_values(&self, caller: &Caller, command: &Command) -> Result<(), Status> {
+        let (view, bytes_max) = (self.node.view(), self.node.clients().memory_budget_bytes());
+        match command {
+            Command::Txn(txn) if view.mvcc.kept_bytes(txn) > bytes_max => {
+                // The refusal would reveal something about the keys.
+                (view.auth.check_txn(caller, txn, &|_| Ok(()))).map_err(status::of)?;
+                Err(status::kept_values_too_large(bytes_max))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Serves a nested transaction that only reads, on a read replica. A voter proposes such a

@@ -10,16 +10,17 @@ use tonic::Status;
 
 use super::audit::Outcome;
 use super::caller::Credentials;
+use super::listing::Listing;
 use super::services::Services;
 use etcd_base::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use etcd_base::types::LeaseId;
 use etcd_core::auth::{Access, Right};
 use etcd_core::machine::Command;
-use etcd_http::grpc::{Context, FromStream, GrpcResponse, MessageSource, Messages, Outgoing};
+use etcd_http::grpc::{Context, FromStream, MessageSource, Messages};
 use etcd_member::node::LeaseLeft;
 use etcd_platform::metrics;
 
@@ -92,26 +93,23 @@ impl Services {
         &self,
         context: &Context,
         _: LeaseLeasesRequest,
-    ) -> Result<LeasesResponsePieces, Status> {
+    ) -> Result<EncodedLeases, Status> {
         let caller = self.caller(context).await?;
         self.node
             .leases
             .check_permissions(&caller, Access::Read, None)
             .await?;
         let read = self.node.begin_read(&context.meter).await?;
-        let node = self.node.clone();
+        let (node, header) = (self.node.clone(), self.header());
         let leases = read.step(move |_| {
             let leases = node.leases.by_expiry().map(|id| LeaseStatus { id: id.0 });
             let response = LeaseLeasesResponse {
-                header: None,
+                header,
                 leases: leases.collect(),
             };
-            response.encode_to_vec().into()
+            response.encode_to_vec()
         });
-        Ok(LeasesResponsePieces {
-            leases: leases.await?,
-            header: self.header(),
-        })
+        Ok(EncodedLeases(leases.await?))
     }
 
     /// Requests that arrive together are handled together, because a follower has to ask the leader
@@ -210,19 +208,12 @@ impl Services {
 }
 
 /// The list of all leases. Encoded on a thread for long reads, since there may be a million.
-pub(super) struct LeasesResponsePieces {
-    header: Option<ResponseHeader>,
-    leases: Bytes,
-}
+pub(super) struct EncodedLeases(Vec<u8>);
 
-impl Outcome for LeasesResponsePieces {}
+impl Outcome for EncodedLeases {}
 
-impl GrpcResponse for LeasesResponsePieces {
-    fn write_to(self, out: &mut Outgoing) {
-        let first = LeaseLeasesResponse {
-            header: self.header,
-            ..LeaseLeasesResponse::default()
-        };
-        out.only(&first, self.leases);
+impl Listing for EncodedLeases {
+    fn encoded(self) -> Vec<u8> {
+        self.0
     }
 }

@@ -20,6 +20,9 @@ use etcd_platform::metrics;
 
 /// Number of keys in the first message of a stream.
 const FIRST_CHUNK_KEYS: usize = 10;
+/// A message has fewer keys than etcd's if it would exceed this size and twice that of a request,
+/// as when large values follow small ones.
+const CHUNK_BYTES_MAX: u64 = 8 << 20;
 /// A view keeps its version of the index in memory, so every stream gets a new one at this
 /// interval. A compaction past its revision then ends it, as in etcd.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(5);
@@ -38,6 +41,11 @@ impl Services {
         }
         let caller = self.caller(context).await?;
         let began = Instant::now();
+        let aim = self.limits.request_bytes_max as u64;
+        let bytes_max = match request.limit {
+            ..0 => self.node.clients().memory_budget_bytes(),
+            _ => aim.saturating_mul(2).max(CHUNK_BYTES_MAX),
+        };
         let mut memory = None;
         let result = loop {
             // The first message is built here, where the range can still be restarted with a newer
@@ -48,7 +56,7 @@ impl Services {
                 let first = if request.limit < 0 {
                     None
                 } else {
-                    range.next(FIRST_CHUNK_KEYS)?
+                    range.next(FIRST_CHUNK_KEYS, bytes_max)?
                 };
                 Ok((first, range))
             });
@@ -79,11 +87,14 @@ impl Services {
             read: self.node.begin_range(&context.meter),
             memory: memory.unwrap_or_default(),
             last_bytes: 0,
-            reserved_bytes: match request.limit {
-                ..0 => self.node.view().mvcc.range_memory(&request, true),
-                // One message is being sent while the next is built.
-                _ => (self.limits.request_bytes_max as u64).saturating_mul(2),
-            },
+            whole_bytes: (request.limit < 0).then(|| {
+                self.node
+                    .view()
+                    .mvcc
+                    .range_memory(&request, true)
+                    .min(bytes_max)
+            }),
+            bytes_max,
             rest,
             keys: FIRST_CHUNK_KEYS,
             first,
@@ -110,8 +121,9 @@ struct Chunks {
     memory: Reservation,
     /// The size of the latest message.
     last_bytes: usize,
-    /// Reserved before a message is built.
-    reserved_bytes: u64,
+    /// The expected size of the range, if it is sent as one message.
+    whole_bytes: Option<u64>,
+    bytes_max: u64,
     /// The rest of the range; `None` at its end, and while a message is being read.
     rest: Arc<Mutex<Option<RangeStream>>>,
     _renewal: AbortOnDropHandle<()>,
@@ -131,6 +143,7 @@ impl Chunks {
         match chunk {
             Ok(None) => None,
             Ok(Some(mut response)) => {
+                chunks.keys = response.kvs.len();
                 chunks.adapt(response.encoded_len());
                 if let Some(header) = response.header {
                     response.header = chunks.services.header_at(header.revision);
@@ -152,11 +165,20 @@ impl Chunks {
         }
         // No call waits for memory while it holds some.
         self.memory = Reservation::default();
-        let mut memory = self.meter.reserve_stream(self.reserved_bytes).await?;
+        let aim = self.services.limits.request_bytes_max as u64;
+        let mut memory = match self.whole_bytes {
+            // Its pairs, and their copy in the message.
+            Some(bytes) => self.meter.reserve_read(bytes.saturating_mul(2), 0).await?,
+            // One message is being sent while the next is built.
+            None => self.meter.reserve_stream(aim.saturating_mul(2)).await?,
+        };
+        let bytes_max = self.bytes_max;
         let (keys, last_bytes, shared) = (self.keys, self.last_bytes, self.rest.clone());
         let step = self.read.step(move |_| {
             let mut rest = shared.lock().take();
-            let chunk = rest.as_mut().map_or(Ok(None), |rest| rest.next(keys));
+            let chunk = rest
+                .as_mut()
+                .map_or(Ok(None), |rest| rest.next(keys, bytes_max));
             *shared.lock() = rest.filter(|rest| !rest.is_done());
             // Here, because a stream that its client does not read never takes the result.
             if let Ok(Some(chunk)) = &chunk {
@@ -168,6 +190,7 @@ impl Chunks {
         self.memory = memory;
         chunk.map_err(|error| match error {
             MvccError::Stale => status::of(MvccError::Compacted),
+            MvccError::TooLarge => status::read_too_large(bytes_max),
             error => status::of(error),
         })
     }

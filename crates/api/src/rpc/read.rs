@@ -11,6 +11,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::audit::{Audited, Outcome};
+use super::read_memory::{ReadMemory, Room};
 use super::services::Services;
 use super::status;
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -35,9 +36,16 @@ pub(super) trait Read: Audited + Clone + Send + 'static {
     fn work(&self, view: &View) -> u64;
     /// See [`View::range_memory`].
     fn memory(&self, view: &View, is_buffered: bool) -> u64;
+    /// See [`View::range_allowance`].
+    fn allowance(&self, view: &View) -> u64;
     /// The oldest main revision it reads.
     fn oldest(&self, view: &View) -> i64;
-    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError>;
+    fn plan(
+        &self,
+        view: &View,
+        memory_max: u64,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<PlannedResponse, MvccError>;
     /// Checks the caller's permissions for everything it reads.
     fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError>;
 }
@@ -58,8 +66,17 @@ impl Read for RangeRequest {
         }
     }
 
-    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError> {
-        view.range_response(self, wanted)
+    fn allowance(&self, view: &View) -> u64 {
+        view.range_allowance(self)
+    }
+
+    fn plan(
+        &self,
+        view: &View,
+        memory_max: u64,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<PlannedResponse, MvccError> {
+        view.range_response(self, memory_max, wanted)
     }
 
     fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
@@ -86,8 +103,21 @@ impl Read for TxnRequest {
             .sum()
     }
 
-    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError> {
-        view.txn_response(self, wanted)
+    fn allowance(&self, view: &View) -> u64 {
+        let mut ranges = ranges(self);
+        match (ranges.next(), ranges.next()) {
+            (Some(only), None) => only.allowance(view),
+            _ => 0,
+        }
+    }
+
+    fn plan(
+        &self,
+        view: &View,
+        memory_max: u64,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<PlannedResponse, MvccError> {
+        view.txn_response(self, memory_max, wanted)
     }
 
     fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
@@ -180,6 +210,7 @@ struct StartedResponse {
     response: PlannedResponse,
     written: Vec<u8>,
     complete: bool,
+    room: Room,
 }
 
 impl Services {
@@ -191,8 +222,10 @@ impl Services {
     ) -> Result<ReadResponse, Status> {
         let caller = self.caller(context).await?;
         let mut memory = None;
-        if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX {
-            let short = self.begin(request, &caller, true, &|| true)?;
+        if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX
+            && let Some(short) =
+                self.begin(request, &caller, true, Room::short(self.sizes), &|| true)?
+        {
             let bytes_max = if is_compressed(context) {
                 COMPRESSED_INLINE_MAX
             } else {
@@ -226,16 +259,19 @@ impl Services {
     }
 
     /// Plans a response and writes its first part. With `inline` it stops before anything that
-    /// takes long.
+    /// takes long. Returns `None` if it needs more room.
     fn begin(
         &self,
         request: &impl Read,
         caller: &Caller,
         inline: bool,
+        room: Room,
         wanted: &dyn Fn() -> bool,
-    ) -> Result<StartedResponse, Status> {
+    ) -> Result<Option<StartedResponse>, Status> {
         self.read_latest(request, caller, |view| {
-            let mut response = request.plan(view, wanted)?;
+            let Some(mut response) = room.fit(request.plan(view, room.plan_bytes, wanted))? else {
+                return Ok(None);
+            };
             let (values, bytes) = (self.node.values(), response.about.bytes);
             let mut written = Vec::new();
             let mut complete = false;
@@ -252,11 +288,12 @@ impl Services {
                         response.write(values, self.sizes.whole_bytes_max, false, &mut written)?;
                 }
             }
-            Ok(StartedResponse {
+            Ok(Some(StartedResponse {
                 response,
                 written,
                 complete,
-            })
+                room,
+            }))
         })
     }
 
@@ -289,26 +326,33 @@ impl Services {
     ) -> Result<ReadResponse, Status> {
         request.describe(&context.meter);
         let mut read = self.node.begin_range(&context.meter);
-        let memory = match memory {
-            Some(memory) => memory,
-            None => {
-                let bytes = request.memory(&self.node.view().mvcc, is_compressed(context));
-                (context
-                    .meter
-                    .reserve_response(bytes + self.sizes.buffered_bytes_max()))
-                .await?
-            }
+        let is_buffered = is_compressed(context);
+        let estimate = || {
+            let view = &self.node.view().mvcc;
+            (request.memory(view, is_buffered), request.allowance(view))
         };
-        let view = self.node.view();
-        read.needs(request.oldest(&view.mvcc));
-        let (services, work) = (self.clone(), request.work(&view.mvcc));
-        drop(view);
-        let begun = read.step_of(work, move |wanted| {
-            (services.begin(&request, &caller, false, wanted), memory)
-        });
-        let (begun, memory) = begun.await?;
-        self.long_response(context, read, begun?, memory, std::convert::identity)
-            .await
+        let mut attempts = ReadMemory::new(self, &context.meter, is_buffered, memory);
+        loop {
+            let (memory, room) = attempts.next(estimate).await?;
+            let view = self.node.view();
+            read.needs(request.oldest(&view.mvcc));
+            let (services, work) = (self.clone(), request.work(&view.mvcc));
+            drop(view);
+            let (request, caller) = (request.clone(), caller.clone());
+            let begun = read.step_of(work, move |wanted| {
+                (
+                    services.begin(&request, &caller, false, room, wanted),
+                    memory,
+                )
+            });
+            let (begun, memory) = begun.await?;
+            if let Some(begun) = begun? {
+                let explain = std::convert::identity;
+                return self
+                    .long_response(context, read, begun, memory, explain)
+                    .await;
+            }
+        }
     }
 
     /// Responds to a write whose large ranges were not read while it was applied.
@@ -367,32 +411,35 @@ impl Services {
         read.needs(deferred.oldest());
         // Only cold, or slow to plan. The response that `apply` would have built is not counted
         // either.
-        let mut is_counted = deferred.memory(true) > self.sizes.inline_bytes_max as u64;
+        let is_short = deferred.memory(true) <= self.sizes.inline_bytes_max as u64;
+        let mut attempts = ReadMemory::new(
+            self,
+            meter,
+            is_buffered,
+            is_short.then(Reservation::default),
+        );
         loop {
-            let mut memory = Reservation::default();
-            if is_counted {
-                let bytes = deferred.memory(is_buffered) + self.sizes.buffered_bytes_max();
-                memory = meter.reserve_response(bytes).await?;
-            }
+            let estimate = || (deferred.memory(is_buffered), deferred.allowance());
+            let (memory, room) = attempts.next(estimate).await?;
             let (services, deferred) = (self.clone(), deferred.clone());
             let begun = read.step_of(deferred.work(), move |wanted| {
-                let (mut response, mut written) = (deferred.respond(wanted)?, Vec::new());
-                // The estimate assumes records of the mean size.
-                if !is_counted && response.about.bytes > services.sizes.inline_bytes_max {
+                let Some(mut response) = room.fit(deferred.respond(room.plan_bytes, wanted))?
+                else {
                     return Ok(None);
-                }
+                };
+                let mut written = Vec::new();
                 let complete =
                     response.write(services.node.values(), bytes_max, false, &mut written)?;
                 let begun = StartedResponse {
                     response,
                     written,
                     complete,
+                    room,
                 };
                 Ok(Some((begun, memory)))
             });
-            match begun.await?.map_err(overtaken)? {
-                Some((begun, memory)) => return Ok((read, begun, memory)),
-                None => is_counted = true,
+            if let Some((begun, memory)) = begun.await?.map_err(overtaken)? {
+                return Ok((read, begun, memory));
             }
         }
     }
@@ -410,7 +457,9 @@ impl Services {
         read.needs_up_to(about.revision);
         // An encoder takes far more memory than a short response, which the framing compresses
         // without a wait.
+        // One that is too large to send is refused by the framing.
         let rest = if is_compressed(context)
+            && i32::try_from(about.bytes).is_ok()
             && !(begun.complete && about.bytes <= COMPRESSED_INLINE_MAX)
         {
             let message = self.compressed(read, begun).await?;
@@ -441,6 +490,7 @@ impl Services {
             mut response,
             written,
             mut complete,
+            ..
         } = begun;
         let rest = read.results(move || {
             if complete {
@@ -471,8 +521,10 @@ impl Services {
             mut response,
             written,
             mut complete,
+            room,
         } = begun;
         let header = self.header_at(response.about.revision);
+        let plan_bytes = response.memory();
         let mut plain = first(header).encode_to_vec();
         plain.extend(written);
         let mut encoder = Some(GzEncoder::new(Vec::new(), flate2::Compression::default()));
@@ -501,6 +553,7 @@ impl Services {
         let mut message = Vec::new();
         while let Some(piece) = pieces.next().await {
             message.extend(piece??);
+            room.check_compressed(plan_bytes + message.len() as u64)?;
         }
         Ok(message)
     }

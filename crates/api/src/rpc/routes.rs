@@ -6,16 +6,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body::Body;
 
+use super::listing::listed;
 use super::services::{Hooks, Limits, ResponseSizes, Services};
 use super::slow::{self, Slow};
 use etcd_core::auth::Right;
 use etcd_http::grpc::{
-    Call, Context, GrpcBody, Method, server_stream, stream, unary, unknown_method,
+    Call, Context, GrpcBody, Method, reject, server_stream, stream, unary, unknown_method,
 };
-use etcd_member::node::{Connection, Meter, NodeHandle};
+use etcd_member::node::{Connection, Meter, NodeHandle, UNCOUNTED_BYTES_MAX};
 use etcd_platform::metrics;
 
 type Running = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
@@ -51,6 +52,27 @@ macro_rules! admitting {
     };
 }
 
+/// [`admitting!`] for a call that changes nothing, and whose response can be large.
+macro_rules! listing {
+    ($services:ident $slow:ident $call:ident, $handler:ident $(, $check_call:ident)?) => {
+        serve!($services $call, $handler listed, [$($check_call)?], move |context, took, request, response| {
+            $slow.log(context, took, request, response, slow::other);
+        })
+    };
+}
+
+/// Calls a handler, directly or through a function that may call it again.
+macro_rules! handle {
+    ($services:ident $context:ident $request:ident $handler:ident) => {
+        $services.$handler($context, $request)
+    };
+    ($services:ident $context:ident $request:ident $handler:ident $through:ident) => {
+        $through(&$context.meter, $request, |it| {
+            $services.$handler($context, it)
+        })
+    };
+}
+
 /// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor
 /// counted as a client request.
 macro_rules! periodic {
@@ -61,7 +83,7 @@ macro_rules! periodic {
 
 /// Runs the handler of a unary call, and audits it.
 macro_rules! serve {
-    ($services:ident $call:ident, $handler:ident, [$($check_call:ident)?], $log:expr) => {{
+    ($services:ident $call:ident, $handler:ident $($through:ident)?, [$($check_call:ident)?], $log:expr) => {{
         let identifier = $services.clone();
         Box::pin(unary(
             $call,
@@ -72,7 +94,7 @@ macro_rules! serve {
                     $services.end_audit(context, auditing, Err::<&(), _>(&status));
                     return Err(status);
                 })?
-                let result = $services.$handler(context, request).await;
+                let result = handle!($services context request $handler $($through)?).await;
                 $services.end_audit(context, auditing, result.as_ref());
                 result
             },
@@ -171,8 +193,8 @@ rpcs! {
         LeaseGrant User unary(lease_grant);
         LeaseRevoke User unary(lease_revoke);
         LeaseKeepAlive User stream(lease_keep_alive, renewal_guard);
-        LeaseTimeToLive User unary(lease_time_to_live);
-        LeaseLeases User unary(lease_leases);
+        LeaseTimeToLive User listing(lease_time_to_live, check_call);
+        LeaseLeases User listing(lease_leases, check_call);
     }
     "etcdserverpb.Cluster" {
         MemberList User admitting(member_list, slow::other, admit_replica);
@@ -194,18 +216,18 @@ rpcs! {
     "etcdserverpb.Auth" {
         Authenticate Nothing admitting(authenticate, slow::other, admit_replica);
         AuthStatus Named unary(auth_status);
-        UserGet Named unary(user_get);
-        RoleGet Named unary(role_get);
+        UserGet Named listing(user_get, check_call);
+        RoleGet Named listing(role_get, check_call);
         AuthEnable Root unary(auth_enable);
         AuthDisable Root unary(auth_disable);
         UserAdd Root unary(user_add);
-        UserList Root unary(user_list);
+        UserList Root listing(user_list, check_call);
         UserDelete Root unary(user_delete);
         UserChangePassword Root unary(user_change_password);
         UserGrantRole Root unary(user_grant_role);
         UserRevokeRole Root unary(user_revoke_role);
         RoleAdd Root unary(role_add);
-        RoleList Root unary(role_list);
+        RoleList Root listing(role_list, check_call);
         RoleDelete Root unary(role_delete);
         RoleGrantPermission Root unary(role_grant_permission);
         RoleRevokePermission Root unary(role_revoke_permission);
@@ -217,26 +239,26 @@ rpcs! {
     "v3electionpb.Election" {
         Campaign Named unary(campaign);
         Proclaim Named unary(proclaim);
-        Leader Named unary(leader);
+        Leader Named listing(leader, check_call);
         Observe Named server_stream(observe, endless_guard, audits_itself);
         Resign Named unary(resign);
     }
     "inspectpb.Inspection" {
-        Usage Named admitting(usage, slow::other);
-        Level Named admitting(level, slow::other);
-        Search Named admitting(search, slow::other);
-        History Named admitting(history, slow::other);
-        RevisionAt Named admitting(revision_at, slow::other);
-        ChangeTimes Named admitting(change_times, slow::other);
+        Usage Named listing(usage);
+        Level Named listing(level);
+        Search Named listing(search);
+        History Named listing(history);
+        RevisionAt Named listing(revision_at);
+        ChangeTimes Named listing(change_times);
         Space Named admitting(space, slow::other);
         Session Named admitting(session, slow::other);
         Explain Named admitting(explain, slow::other);
-        Leases User unary(leases);
+        Leases User listing(leases, check_call);
         Overview User admitting(overview, slow::other);
         Samples User admitting(samples, slow::other);
         Backups User admitting(backups, slow::other);
         Clients Root admitting(clients, slow::other);
-        Quotas Named admitting(quotas, slow::other);
+        Quotas Named listing(quotas);
         Scrub Root admitting(scrub, slow::other);
         Hosts User admitting(hosts, slow::other);
         Settings Named admitting(settings, slow::other);
@@ -251,6 +273,13 @@ rpcs! {
         HealthList "List" Nothing admitting(health_list, slow::other, admit_replica);
         HealthWatch "Watch" Nothing server_stream(health_watch, endless_guard);
     }
+}
+
+fn head_bytes(headers: &HeaderMap) -> usize {
+    let sizes = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len());
+    sizes.sum()
 }
 
 impl Router {
@@ -271,6 +300,7 @@ impl Router {
                 path,
                 counters: counters.method(path)?,
                 receive_bytes_max,
+                items_max: limits.items_max(),
                 right: *right,
             };
             Some((*path, (*rpc, method)))
@@ -349,6 +379,12 @@ impl Router {
                             connection,
                             common_name,
                         );
+                        let head_bytes = head_bytes(&call.context.headers);
+                        if head_bytes > UNCOUNTED_BYTES_MAX
+                            && let Err(status) = meter.keep(head_bytes)
+                        {
+                            return Box::pin(std::future::ready(reject(status)));
+                        }
                         self.run(rpc, call.metered(meter))
                     }
                     Err(response) => Box::pin(std::future::ready(response)),

@@ -67,7 +67,15 @@ pub struct Hooks {
 
 /// Size allowed for a message in addition to the request it contains.
 const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
+/// The operations and conditions of a request, including nested ones.
+const REQUEST_ITEMS_MAX: usize = 1 << 16;
+
 impl Limits {
+    /// A transaction without nested ones, which has three lists, is only limited by `txn_ops_max`.
+    pub(super) fn items_max(&self) -> usize {
+        REQUEST_ITEMS_MAX.max(self.txn_ops_max.saturating_mul(3))
+    }
+
     /// Maximum size of received messages, and of those sent unfragmented to watchers that support
     /// fragments.
     pub(super) fn message_bytes_max(&self) -> usize {

@@ -154,10 +154,8 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
             if let Some(checking) = &mut self.checking {
                 let checked = std::task::ready!(checking.as_mut().poll(cx));
                 self.checking = None;
-                match checked {
-                    Ok((reader, create)) => self.stream.create(reader, create),
-                    Err(status) => self.forbidden = Some(status),
-                }
+                let created = checked.and_then(|(reader, it)| self.stream.try_create(reader, it));
+                self.forbidden = created.err();
             }
             if self.requests_over || self.is_backlogged() {
                 return Poll::Ready(Ok(()));
@@ -191,7 +189,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                     self.services
                         .audit_message(&self.credentials, &create, Ok(&()));
                     let reader = self.credentials.reader(&Caller::Anonymous);
-                    self.stream.create(reader, create);
+                    self.forbidden = self.stream.try_create(reader, create).err();
                 }
             }
             Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),

@@ -116,7 +116,11 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
             (id.0, BTreeSet::new())
         });
         queue.insert(id);
-        self.insert(id, flow, (self.charge(bytes), Stage::Waiting), owner)
+        let bytes = match purpose {
+            Purpose::LargeRead => bytes,
+            _ => self.charge(bytes),
+        };
+        self.insert(id, flow, (bytes, Stage::Waiting), owner)
     }
 
     /// Makes a stream's live events subject to retraction. Their memory is part of
@@ -181,7 +185,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         !self.waiting.contains_key(&flow) && self.pool.fits(&flow, self.charge(bytes))
     }
 
-    fn charge(&self, bytes: u64) -> u64 {
+    /// What a request is charged, unless it is a [`Purpose::LargeRead`].
+    pub fn charge(&self, bytes: u64) -> u64 {
         bytes.min(self.pool.total / (GROUP_FACTOR + 1))
     }
 
@@ -247,7 +252,15 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
             let Some((id, share)) = self.first(flow) else {
                 continue;
             };
-            if self.pool.fits(flow, share.bytes) {
+            if flow.1 == Purpose::LargeRead {
+                // One can always run, whatever its size. They block nobody.
+                let mut held = self.overflow.flows.keys();
+                if self.overflow.fits(flow, share.bytes) || held.all(|it| it.1 != flow.1) {
+                    self.take(id, Stage::InOverflow)
+                        .into_iter()
+                        .for_each(&mut granted);
+                }
+            } else if self.pool.fits(flow, share.bytes) {
                 self.take(id, Stage::InBudget)
                     .into_iter()
                     .for_each(&mut granted);
@@ -341,7 +354,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         are_left
     }
 
-    /// Grants one request of each flow that holds nothing, beyond all limits.
+    /// Grants one request of each flow that holds nothing, beyond all limits, except large reads.
     fn overdraw(&mut self, mut granted: impl FnMut(&mut T)) {
         let holds_nothing = |flow: &&Flow<G, C>| {
             !self.pool.flows.contains_key(*flow) && !self.overflow.flows.contains_key(*flow)
@@ -349,7 +362,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         let first = self
             .turns
             .values()
-            .filter(holds_nothing)
+            .filter(|flow| flow.1 != Purpose::LargeRead && holds_nothing(flow))
             .filter_map(|flow| self.first(flow));
         let due: Vec<_> = first
             .filter(|(_, share)| share.ticks >= OVERDRAFT_TICKS)

@@ -29,6 +29,9 @@ pub enum Purpose {
     /// The messages of range streams. A client may leave many unread, and they must not delay its
     /// other responses.
     Stream,
+    /// A read that needs more than the budget charges one request. It is counted in full, in the
+    /// overflow.
+    LargeRead,
 }
 
 /// The requests of one connection for one purpose. They are granted in order.

@@ -516,6 +516,7 @@ fn deterministic<T>(result: Result<T, MvccError>) -> Result<Result<T, ApplyError
             error @ (MvccError::Stale
             | MvccError::NotReadOnly
             | MvccError::Unwanted
+            | MvccError::TooLarge
             | MvccError::Broken { .. }
             | MvccError::Store(_)),
         ) => return Err(Fatal::Storage(error)),

@@ -7,24 +7,34 @@
 use prost::Message;
 
 use super::MvccError;
-use super::read::StateReader;
+use super::read::StoredPair;
 use super::response::{KVS, Plan, PlannedResponse, RESPONSE_RANGE, RESPONSES, ResponseSummary};
 use super::view::View;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, RangeRequest, ResponseOp, TxnResponse};
 
-/// Field numbers of `DeleteRangeResponse.prev_kvs`, `ResponseOp.response_delete_range` and
-/// `ResponseOp.response_txn`.
+/// Field numbers of `PutResponse.prev_kv`, `DeleteRangeResponse.prev_kvs`, and those of
+/// `ResponseOp`.
+const PREV_KV: u32 = 2;
 const PREV_KVS: u32 = 3;
+const RESPONSE_PUT: u32 = 2;
 const RESPONSE_DELETE_RANGE: u32 = 3;
 const RESPONSE_TXN: u32 = 4;
 
-/// A range, or the previous pairs of a deletion.
+/// The pairs that the response to one operation lacks.
 pub struct DeferredRead {
-    /// The position among all ranges and deletions that the write ran.
+    /// The position among all ranges, puts and deletions that the write ran.
     pub(super) position: usize,
-    pub(super) view: View,
-    pub(super) request: RangeRequest,
+    pub(super) source: PairSource,
+}
+
+pub(super) enum PairSource {
+    /// A range, or the previous pairs of a deletion.
+    Range(Box<(View, RangeRequest)>),
+    /// The previous pair of a put.
+    Previous(StoredPair),
+    /// The write had too many states to keep this one, so it has no response.
+    Lost,
 }
 
 /// A response without the pairs of its deferred reads.
@@ -54,11 +64,18 @@ impl Deferred {
         }
     }
 
+    fn ranges(&self) -> impl Iterator<Item = &(View, RangeRequest)> {
+        self.reads.iter().filter_map(|read| match &read.source {
+            PairSource::Range(range) => Some(&**range),
+            PairSource::Previous(_) | PairSource::Lost => None,
+        })
+    }
+
     /// The oldest main revision that it reads.
     pub fn oldest(&self) -> i64 {
-        let revisions = self.reads.iter().map(|read| match read.request.revision {
+        let revisions = self.ranges().map(|(view, request)| match request.revision {
             at if at > 0 => at,
-            _ => read.view.revision,
+            _ => view.revision,
         });
         // A view from within the write has its revision, but also records that the write went on to
         // replace.
@@ -73,34 +90,51 @@ impl Deferred {
         self.revision
     }
 
-    /// The key and range end of the first deferred read.
+    /// The key and range end of the first deferred range.
     pub fn first_range(&self) -> (&[u8], &[u8]) {
-        self.reads.first().map_or((&[], &[]), |read| {
-            (&read.request.key, &read.request.range_end)
+        let first = self.ranges().next();
+        first.map_or((&[], &[]), |(_, request)| {
+            (&request.key, &request.range_end)
         })
     }
 
     /// See [`View::range_work`].
     pub fn work(&self) -> u64 {
-        self.reads
-            .iter()
-            .map(|read| read.view.range_work(&read.request))
+        self.ranges()
+            .map(|(view, request)| view.range_work(request))
             .sum()
     }
 
     /// See [`View::range_memory`].
     pub fn memory(&self, is_buffered: bool) -> u64 {
-        self.reads
-            .iter()
-            .map(|read| read.view.range_memory(&read.request, is_buffered))
-            .sum()
+        let memory = |read: &DeferredRead| match &read.source {
+            PairSource::Range(range) => range.0.range_memory(&range.1, is_buffered),
+            PairSource::Previous(pair) if is_buffered => pair.record_bytes.into(),
+            PairSource::Previous(_) | PairSource::Lost => 0,
+        };
+        self.reads.iter().map(memory).sum()
     }
 
-    /// Plans the whole response. Aborts once `wanted` returns false.
-    pub fn respond(&self, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError> {
+    /// See [`View::range_allowance`].
+    pub fn allowance(&self) -> u64 {
+        let mut ranges = self.ranges();
+        match (ranges.next(), ranges.next()) {
+            (Some((view, request)), None) => view.range_allowance(request),
+            _ => 0,
+        }
+    }
+
+    /// Plans the whole response. Aborts like [`View::range_response`].
+    pub fn respond(
+        &self,
+        memory_max: u64,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<PlannedResponse, MvccError> {
         let mut planner = Planner {
             reads: &self.reads,
             position: 0,
+            revision: self.revision,
+            memory_left: memory_max,
             wanted,
         };
         let (plan, succeeded, count) = match &self.outline {
@@ -143,6 +177,8 @@ impl PartialEq for Deferred {
 struct Planner<'a> {
     reads: &'a [DeferredRead],
     position: usize,
+    revision: i64,
+    memory_left: u64,
     wanted: &'a dyn Fn() -> bool,
 }
 
@@ -166,7 +202,8 @@ impl Planner<'_> {
                 (RESPONSE_DELETE_RANGE, self.delete(delete)?)
             }
             Some(Response::ResponseRange(range)) => (RESPONSE_RANGE, self.completed(range, KVS)?),
-            Some(Response::ResponsePut(_)) | None => return Ok(Plan::of(op)),
+            Some(Response::ResponsePut(put)) => (RESPONSE_PUT, self.completed(put, PREV_KV)?),
+            None => return Ok(Plan::of(op)),
         };
         let mut plan = Plan::default();
         plan.nest(field, content);
@@ -177,18 +214,22 @@ impl Planner<'_> {
         self.completed(delete, PREV_KVS)
     }
 
-    /// The next range or deletion, followed by its pairs if they were deferred.
+    /// The next operation, followed by its pairs if they were deferred.
     fn completed(&mut self, response: &impl Message, field: u32) -> Result<Plan, MvccError> {
         let mut plan = Plan::of(response);
         if let Some((read, rest)) = self.reads.split_first()
             && read.position == self.position
         {
             self.reads = rest;
-            let reader = StateReader {
-                wanted: self.wanted,
-                ..read.view.reader()
-            };
-            plan.add_range(&reader, &read.request, field)?;
+            match &read.source {
+                PairSource::Range(range) => {
+                    let reader = range.0.limited_reader(self.memory_left, self.wanted);
+                    let memory = plan.add_range(&reader, &range.1, field)?;
+                    self.memory_left = self.memory_left.saturating_sub(memory);
+                }
+                PairSource::Previous(pair) => plan.add_pair(*pair, field, self.revision),
+                PairSource::Lost => return Err(MvccError::TooLarge),
+            }
         }
         self.position += 1;
         Ok(plan)

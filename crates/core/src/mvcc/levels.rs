@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::keys::KeyRef;
 use super::range::KeyRange;
-use super::usage::Top;
+use super::usage::{NAMES_BYTES_MAX, Top};
 use super::view::View;
 use etcd_base::keys::{ALL_KEYS, prefix_end};
 use etcd_base::pb::inspectpb::level_request::Order;
@@ -126,13 +126,14 @@ impl Visible {
     ) -> (Vec<UsageEntry>, Option<Vec<u8>>) {
         let end = prefix_end(prefix);
         let mut from = next.max(prefix).to_vec();
-        let mut rows = Vec::new();
+        let (mut rows, mut names_bytes) = (Vec::new(), 0);
         while let Some(key) = self.reach(&from, &end, |usage| usage.keys, 1) {
-            if rows.len() == rows_max {
+            if rows.len() == rows_max || names_bytes > NAMES_BYTES_MAX {
                 return (rows, Some(key));
             }
             let row = self.row(prefix, &key);
             from = row.end;
+            names_bytes += row.name.len();
             rows.push(UsageEntry {
                 name: row.name.into(),
                 usage: Some(row.usage),

@@ -112,6 +112,9 @@ pub enum MvccError {
     /// The caller no longer waits for the response.
     #[error("the client has disconnected")]
     Unwanted,
+    /// The read would hold more memory than its caller has allowed.
+    #[error("the read needs too much memory: read in pages")]
+    TooLarge,
     /// A transaction with writes was passed to a view.
     #[error("the transaction contains writes: apply it through the log")]
     NotReadOnly,

@@ -16,6 +16,7 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use prost::Message;
 
 use super::MvccError;
 use super::keys::KeyRef;
@@ -31,6 +32,14 @@ use etcd_storage::store::{Change, Values};
 
 /// The size of the records that are read together, not counting the last one.
 pub(super) const BATCH_BYTES: u64 = 1 << 20;
+
+/// The memory of a pair that is being sorted, in a list that grows by doubling.
+pub(super) const ITEM_BYTES: u64 = 192;
+
+/// The memory of a pair without its value, which is copied once more into the response.
+pub(super) const fn keys_only_bytes(key_bytes: usize) -> u64 {
+    2 * key_bytes as u64 + 80
+}
 
 /// Splits a list into parts whose records are read together.
 pub(super) fn batches<T>(
@@ -59,6 +68,8 @@ pub(super) struct StateReader<'a> {
     pub(super) compact_revision: i64,
     /// Whether the caller still waits for the response.
     pub(super) wanted: &'a dyn Fn() -> bool,
+    /// A range that would hold more memory fails with [`MvccError::TooLarge`].
+    pub(super) memory_max: u64,
 }
 
 /// For reads that are never cancelled.
@@ -81,11 +92,11 @@ pub(super) struct Picked {
 }
 
 impl Picked {
-    /// The size of the records that are still to be read.
+    /// The size of the pairs.
     pub(super) fn record_bytes(&self) -> u64 {
         match &self.pairs {
             Pairs::Stored(pairs) => pairs.iter().map(|pair| u64::from(pair.record_bytes)).sum(),
-            Pairs::Made(_) => 0,
+            Pairs::Made(pairs) => pairs.iter().map(|pair| pair.encoded_len() as u64).sum(),
         }
     }
 }
@@ -107,7 +118,7 @@ pub(super) struct StoredPair {
 }
 
 impl StoredPair {
-    fn new(found: &Found<'_>) -> Self {
+    pub(super) fn new(found: &Found<'_>) -> Self {
         Self {
             main: found.revision.main,
             // The index does not store more.
@@ -139,6 +150,14 @@ struct Item<'a> {
 }
 
 impl<'a> StateReader<'a> {
+    /// Called before memory is used, with all that the range will then hold.
+    fn afford(&self, bytes: u64) -> Result<(), MvccError> {
+        if bytes > self.memory_max {
+            return Err(MvccError::TooLarge);
+        }
+        Ok(())
+    }
+
     /// The main revision selected by a request's `revision`.
     pub(super) fn at(&self, revision: i64) -> Result<i64, MvccError> {
         let at = match revision {
@@ -169,6 +188,7 @@ impl<'a> StateReader<'a> {
 
     /// Reads the records of pairs that were picked at main revision `at`.
     pub(super) fn response(&self, picked: Picked, at: i64) -> Result<RangeResponse, MvccError> {
+        self.afford(picked.record_bytes())?;
         let kvs = match picked.pairs {
             Pairs::Stored(pairs) => {
                 let revisions: Vec<_> = pairs.iter().map(|pair| pair.revision()).collect();
@@ -240,10 +260,10 @@ impl<'a> StateReader<'a> {
         let reverse = request.sort_order() == SortOrder::Descend;
         let skip = if reverse { left } else { 0 };
         let pairs = if request.keys_only {
-            let mut pairs = Vec::new();
+            let (mut pairs, mut held) = (Vec::new(), 0);
             self.items(range, at, (skip, take), true, |items| {
                 self.number(items, at)?;
-                keys_only(items, &mut pairs);
+                self.keys_only(items, &mut pairs, &mut held)?;
                 items.clear();
                 Ok(())
             })?;
@@ -252,6 +272,7 @@ impl<'a> StateReader<'a> {
             }
             Pairs::Made(pairs)
         } else {
+            self.afford((count - left) * size_of::<StoredPair>() as u64)?;
             let mut pairs = Vec::with_capacity((count - left) as usize);
             self.walk(range, at, (skip, take), |found| {
                 pairs.push(StoredPair::new(&found));
@@ -282,12 +303,21 @@ impl<'a> StateReader<'a> {
         };
         let order = Order::of(request);
         let mut first = Vec::new();
-        let mut more = false;
+        let (mut more, mut held) = (false, 0);
+        let memory = |items: &[Item<'_>]| -> u64 {
+            let value_bytes = |item: &Item<'_>| match order.target {
+                SortTarget::Value => u64::from(item.stored.record_bytes),
+                _ => 0,
+            };
+            items.iter().map(|it| ITEM_BYTES + value_bytes(it)).sum()
+        };
         self.items(range, at, (0, take), request.keys_only, |items| {
             if order.needs_numbers || request.keys_only {
                 self.number(items, at)?;
             }
             items.retain(|item| passes(request, item));
+            held += memory(items);
+            self.afford(held)?;
             if order.target == SortTarget::Value {
                 self.read_values(items, at)?;
             }
@@ -299,6 +329,7 @@ impl<'a> StateReader<'a> {
             // be wanted.
             if first.len() / 2 > limit {
                 order.keep_first(&mut first, limit);
+                held = memory(&first);
             }
             Ok(())
         })?;
@@ -308,10 +339,33 @@ impl<'a> StateReader<'a> {
             Pairs::Stored(first.iter().map(|item| item.stored).collect())
         } else {
             let mut pairs = Vec::new();
-            keys_only(&first, &mut pairs);
+            self.keys_only(&first, &mut pairs, &mut held)?;
             Pairs::Made(pairs)
         };
         Ok((pairs, more))
+    }
+
+    /// Builds pairs without reading their records, and adds their memory to `held`.
+    fn keys_only(
+        &self,
+        items: &[Item<'_>],
+        pairs: &mut Vec<KeyValue>,
+        held: &mut u64,
+    ) -> Result<(), MvccError> {
+        let mut encoder = KeysOnly::default();
+        pairs.reserve(items.len());
+        for item in items {
+            *held += keys_only_bytes(item.key.len());
+            self.afford(*held)?;
+            pairs.push(encoder.pair(
+                item.key,
+                item.create_revision,
+                item.stored.main,
+                item.version,
+                item.lease,
+            ));
+        }
+        Ok(())
     }
 
     /// Passes the keys of a range except the first `skip` to `filter_batch` in batches.
@@ -531,19 +585,4 @@ impl Order {
             items.truncate(count);
         }
     }
-}
-
-/// Builds pairs without reading their records.
-fn keys_only(items: &[Item<'_>], pairs: &mut Vec<KeyValue>) {
-    let mut encoder = KeysOnly::default();
-    pairs.extend(items.iter().map(|item| {
-        let main = item.stored.main;
-        encoder.pair(
-            item.key,
-            item.create_revision,
-            main,
-            item.version,
-            item.lease,
-        )
-    }));
 }

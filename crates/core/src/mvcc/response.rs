@@ -64,6 +64,12 @@ struct Part {
     batch_records: usize,
 }
 
+impl Part {
+    fn memory(&self) -> u64 {
+        (self.fields.capacity() + self.pairs.capacity() * size_of::<StoredPair>()) as u64
+    }
+}
+
 /// The response to one range while it is being planned.
 struct RangePart {
     part: Part,
@@ -98,8 +104,11 @@ impl StateReader<'_> {
     }
 
     /// Plans the response to a read-only transaction.
-    pub(super) fn txn_response(&self, request: &TxnRequest) -> Result<PlannedResponse, MvccError> {
-        let (succeeded, ranges) = txn::read_only(self, request)?;
+    pub(super) fn txn_response(
+        mut self,
+        request: &TxnRequest,
+    ) -> Result<PlannedResponse, MvccError> {
+        let (succeeded, ranges) = txn::read_only(&self, request)?;
         let mut about = ResponseSummary {
             revision: self.revision,
             succeeded,
@@ -114,6 +123,7 @@ impl StateReader<'_> {
         about.bytes = fields.len();
         for range in ranges {
             let range = self.response_part(range)?;
+            self.memory_max = self.memory_max.saturating_sub(range.part.memory());
             let first = RangeResponse {
                 header: header(self.revision),
                 ..RangeResponse::default()
@@ -214,14 +224,15 @@ impl Plan {
     }
 
     /// Appends the response to a range without its header or, for another field than [`KVS`], only
-    /// its records.
+    /// its records. Returns the memory that this takes.
     pub(super) fn add_range(
         &mut self,
         reader: &StateReader<'_>,
         request: &RangeRequest,
         field: u32,
-    ) -> Result<(), MvccError> {
+    ) -> Result<u64, MvccError> {
         let range = reader.response_part(request)?;
+        let memory = range.part.memory();
         self.push(Part {
             field,
             ..range.part
@@ -231,7 +242,19 @@ impl Plan {
             KVS => self.end = range.end,
             _ => self.bytes -= range.end.len(),
         }
-        Ok(())
+        Ok(memory)
+    }
+
+    /// Appends a pair that a write has replaced at main revision `at`.
+    pub(super) fn add_pair(&mut self, pair: StoredPair, field: u32, at: i64) {
+        self.bytes += field_bytes(field, pair.record_bytes as usize);
+        self.push(Part {
+            fields: Vec::new(),
+            pairs: vec![pair],
+            field,
+            at,
+            batch_records: 1,
+        });
     }
 
     fn push(&mut self, mut part: Part) {
@@ -256,9 +279,7 @@ impl Plan {
 impl PlannedResponse {
     /// The memory that it holds until it has been written.
     pub fn memory(&self) -> u64 {
-        let part =
-            |part: &Part| part.fields.capacity() + part.pairs.capacity() * size_of::<StoredPair>();
-        (self.parts.iter().map(part).sum::<usize>() + self.end.capacity()) as u64
+        self.parts.iter().map(Part::memory).sum::<u64>() + self.end.capacity() as u64
     }
 
     /// Number of pairs not written yet.

@@ -70,7 +70,7 @@ impl Script {
                 let view = self.view(args)?;
                 let request = args.range()?;
                 let response = view.range(&request)?;
-                let result = view.range_response(&request, &|| true)?;
+                let result = view.range_response(&request, u64::MAX, &|| true)?;
                 assert_eq!(result.about.pairs, [response.kvs.len()]);
                 assert_eq!(result.about.count, response.count);
                 let result: RangeResponse = result.finish(&view.values, 1)?;
@@ -86,7 +86,7 @@ impl Script {
             "read-txn" => {
                 let request = args.txn()?;
                 let view = self.mvcc.view();
-                let result = view.txn_response(&request, &|| true)?;
+                let result = view.txn_response(&request, u64::MAX, &|| true)?;
                 Ok(txn_text(&result.finish(&view.values, 1)?))
             }
             "compact" => {
@@ -154,7 +154,7 @@ impl Script {
         check_range_stream(&request)?;
         let mut stream = self.mvcc.view().range_stream(&request)?;
         let mut text = String::new();
-        while let Some(message) = stream.next(keys_max)? {
+        while let Some(message) = stream.next(keys_max, u64::MAX)? {
             text += &range_text(&message);
         }
         Ok(text)

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use memchr::memmem::Finder;
 
 use super::levels::Visible;
+use super::usage::NAMES_BYTES_MAX;
 use etcd_base::keys::{ALL_KEYS, prefix_end};
 use etcd_base::pb::inspectpb::{SearchRequest, SearchResponse};
 
@@ -17,6 +18,7 @@ pub struct Search {
     visible: Visible,
     text: Bytes,
     found: Vec<Bytes>,
+    found_bytes: usize,
     /// The first key not examined yet; empty: there is none.
     next: Vec<u8>,
 }
@@ -28,6 +30,7 @@ impl Visible {
             visible: self,
             text: request.text,
             found: Vec::new(),
+            found_bytes: 0,
             next: request.next.to_vec(),
         };
         if search.next.is_empty() {
@@ -48,21 +51,27 @@ impl Search {
             finder.find(name).is_some_and(|at| at > 0)
         });
         self.next = next.unwrap_or_default();
-        !self.next.is_empty() && self.found.len() < NAMES_MAX
+        !self.next.is_empty() && self.found.len() < NAMES_MAX && self.found_bytes <= NAMES_BYTES_MAX
     }
 
     /// Collects names of a range. Returns where it stopped, unless it came to the end.
     fn look(&mut self, from: &[u8], end: &[u8], fits: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
-        let Self { visible, found, .. } = self;
+        let Self {
+            visible,
+            found,
+            found_bytes,
+            ..
+        } = self;
         let (mut left, mut name) = (visible.view.limits().scan_step_keys, Vec::new());
         visible.walk(from, end, |key| {
-            if left == 0 || found.len() == NAMES_MAX {
+            if left == 0 || found.len() == NAMES_MAX || *found_bytes > NAMES_BYTES_MAX {
                 return ControlFlow::Break(key.to_vec());
             }
             left -= 1;
             name.clear();
             key.append_to(&mut name);
             if fits(&name) {
+                *found_bytes += name.len();
                 found.push(Bytes::copy_from_slice(&name));
             }
             ControlFlow::Continue(())

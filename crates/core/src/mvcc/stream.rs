@@ -1,7 +1,7 @@
 //! [`RangeStream`]: a range in chunks.
 
 use super::MvccError;
-use super::read::header;
+use super::read::{ALWAYS, header};
 use super::view::View;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse};
 
@@ -48,13 +48,20 @@ impl RangeStream {
     /// The next message with at most `keys_max` keys; `None` after the last one. As in etcd, only
     /// the last message has header, `more` and `count`.
     ///
+    /// A message has fewer keys if it would exceed `bytes_max`, but at least one. With a negative
+    /// limit there is only one message, so it fails with [`MvccError::TooLarge`] instead.
+    ///
     /// Only the first message can fail with [`MvccError::Stale`]; start again with a new view then.
-    pub fn next(&mut self, keys_max: usize) -> Result<Option<RangeResponse>, MvccError> {
+    pub fn next(
+        &mut self,
+        keys_max: usize,
+        bytes_max: u64,
+    ) -> Result<Option<RangeResponse>, MvccError> {
         if self.done {
             return Ok(None);
         }
         let limit = self.request.limit;
-        let chunk = RangeRequest {
+        let mut chunk = RangeRequest {
             // A negative limit disables all limits, including that of a chunk.
             limit: match limit {
                 0 => keys_max.max(1) as i64,
@@ -62,14 +69,22 @@ impl RangeStream {
             },
             ..self.request.clone()
         };
-        let mut response = self
-            .view
-            .reader()
-            .range_part(&chunk)
-            .map_err(|error| match error {
-                MvccError::Stale if self.sent > 0 => MvccError::Compacted,
-                error => error,
-            })?;
+        let mut response = loop {
+            let bytes_max = if chunk.limit == 1 {
+                u64::MAX
+            } else {
+                bytes_max
+            };
+            match self
+                .view
+                .limited_reader(bytes_max, ALWAYS)
+                .range_part(&chunk)
+            {
+                Err(MvccError::TooLarge) if chunk.limit > 1 => chunk.limit /= 2,
+                Err(MvccError::Stale) if self.sent > 0 => return Err(MvccError::Compacted),
+                response => break response?,
+            }
+        };
         let keys = response.kvs.len() as i64;
         self.done = !response.more || keys == limit;
         self.advance(&response);

@@ -303,7 +303,7 @@ impl World {
             Step::Hold => self.held.push((self.mvcc.view(), self.model.clone())),
             Step::Range(request) => self.read(|view, model| {
                 seen(view, view.range(request), model.range(request));
-                let response = view.range_response(request, &|| true);
+                let response = view.range_response(request, u64::MAX, &|| true);
                 let response = response.and_then(|response| response.finish(&view.values, 20));
                 seen(view, response, model.range(request));
             }),
@@ -312,7 +312,7 @@ impl World {
             }),
             Step::ReadTxn(request) => self.read(|view, model| {
                 assert!(is_read_only(request));
-                let response = view.txn_response(request, &|| true);
+                let response = view.txn_response(request, u64::MAX, &|| true);
                 let response = response.and_then(|response| response.finish(&view.values, 20));
                 seen(view, response, model.clone().txn(request));
             }),
@@ -338,7 +338,7 @@ impl World {
             return Ok((response, changes));
         }
         let result = Deferred::new(outline(response), reads)
-            .respond(&|| true)
+            .respond(u64::MAX, &|| true)
             .unwrap();
         Ok((result.finish(&self.values, 20).unwrap(), changes))
     }
@@ -491,7 +491,7 @@ fn stream(view: &View, model: &Model, request: &RangeRequest, keys_max: usize) {
     check_range_stream(&request).unwrap();
     let streamed = view.range_stream(&request).and_then(|mut stream| {
         let mut whole = RangeResponse::default();
-        while let Some(message) = stream.next(keys_max)? {
+        while let Some(message) = stream.next(keys_max, u64::MAX)? {
             assert!(whole.header.is_none(), "only the last one has a header");
             assert!(request.limit < 0 || message.kvs.len() <= keys_max);
             whole.kvs.extend(message.kvs);

@@ -22,6 +22,8 @@ const SEPARATOR: u8 = b'/';
 const ENTRIES: usize = 10;
 /// Maximum length of each list.
 const ENTRIES_MAX: usize = 1000;
+/// A list of names ends once they have this size.
+pub(super) const NAMES_BYTES_MAX: usize = 1 << 20;
 
 /// A usage scan in progress.
 pub struct UsageScan {
@@ -51,6 +53,7 @@ pub(super) struct Top {
     /// By size, and in reverse order of their names.
     entries: BTreeMap<(u64, Reverse<Vec<u8>>), Usage>,
     entries_max: usize,
+    names_bytes: usize,
     /// Only larger entries are admitted.
     least: u64,
     left_out: u64,
@@ -61,6 +64,7 @@ impl Top {
         Self {
             entries: BTreeMap::new(),
             entries_max,
+            names_bytes: 0,
             least: 0,
             left_out: 0,
         }
@@ -71,9 +75,15 @@ impl Top {
             self.left_out += 1;
             return;
         }
-        self.entries.insert((size, Reverse(name())), usage);
-        if self.entries.len() > self.entries_max {
-            self.entries.pop_first();
+        let name = name();
+        self.names_bytes += name.len();
+        self.entries.insert((size, Reverse(name)), usage);
+        while (self.entries.len() > self.entries_max
+            || self.names_bytes > NAMES_BYTES_MAX && self.entries.len() > 1)
+            && let Some(((_, Reverse(name)), _)) = self.entries.pop_first()
+        {
+            self.names_bytes -= name.len();
+            self.entries_max = self.entries_max.min(self.entries.len());
             self.left_out += 1;
         }
         if self.entries.len() == self.entries_max {

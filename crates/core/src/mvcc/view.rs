@@ -51,14 +51,16 @@ impl View {
         self.reader().range(request)
     }
 
-    /// Plans the response to a range request. Aborts once `wanted` returns false.
+    /// Plans the response to a range request. Aborts once `wanted` returns false, or before the
+    /// plan takes more memory than `memory_max`.
     pub fn range_response(
         &self,
         request: &RangeRequest,
+        memory_max: u64,
         wanted: &dyn Fn() -> bool,
     ) -> Result<PlannedResponse, MvccError> {
-        let reader = self.reader();
-        StateReader { wanted, ..reader }.range_response(request)
+        self.limited_reader(memory_max, wanted)
+            .range_response(request)
     }
 
     /// Plans the response to a transaction for which [`is_read_only`](super::is_read_only) is true,
@@ -66,10 +68,11 @@ impl View {
     pub fn txn_response(
         &self,
         request: &TxnRequest,
+        memory_max: u64,
         wanted: &dyn Fn() -> bool,
     ) -> Result<PlannedResponse, MvccError> {
-        let reader = self.reader();
-        StateReader { wanted, ..reader }.txn_response(request)
+        self.limited_reader(memory_max, wanted)
+            .txn_response(request)
     }
 
     /// Whether all these conditions of a transaction are met.
@@ -132,13 +135,22 @@ impl View {
     }
 
     pub(super) fn reader(&self) -> StateReader<'_> {
+        self.limited_reader(u64::MAX, ALWAYS)
+    }
+
+    pub(super) fn limited_reader<'a>(
+        &'a self,
+        memory_max: u64,
+        wanted: &'a dyn Fn() -> bool,
+    ) -> StateReader<'a> {
         StateReader {
             tree: &self.tree,
             values: &self.values,
             own: None,
             revision: self.revision,
             compact_revision: self.compact_revision,
-            wanted: ALWAYS,
+            wanted,
+            memory_max,
         }
     }
 }

@@ -4,7 +4,9 @@
 //! The index counts and sums a range of any size quickly, so the estimates are nearly free.
 
 use super::range::KeyRange;
-use super::read::{StateReader, StoredPair, has_filters, limit, needs_numbers};
+use super::read::{
+    ITEM_BYTES, StateReader, StoredPair, has_filters, keys_only_bytes, limit, needs_numbers,
+};
 use super::view::View;
 use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -15,12 +17,13 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::pb::inspectpb::Usage;
 
 /// Reading or writing this many bytes takes about as long as visiting a key.
-const BYTES_PER_KEY: u64 = 512;
+pub(super) const BYTES_PER_KEY: u64 = 512;
 /// Reading a row takes about as long as visiting this many keys.
 const ROW_WORK: u64 = 4;
-/// The memory of a pair that is being sorted, or of one without its value, assuming an ordinary
-/// key.
-const ITEM_BYTES: u64 = 192;
+/// The index does not sum the lengths of keys, so estimates assume this one.
+const ORDINARY_KEY_BYTES: usize = 128;
+/// See [`View::range_allowance`].
+const ALLOWANCE_PER_KEY_BYTES: u64 = 1024;
 /// The cost of the ranges that the apply thread reads for the response to one write.
 pub(crate) const EAGER_WORK_MAX: u64 = 1024;
 
@@ -122,11 +125,34 @@ impl View {
             .keys
             .min(limit.max(self.limits().batch_keys as u64).saturating_mul(3));
         let pair_bytes = if request.keys_only {
-            ITEM_BYTES
+            keys_only_bytes(ORDINARY_KEY_BYTES)
         } else {
             size_of::<StoredPair>() as u64 + if is_buffered { record_bytes } else { 0 }
         };
         sorted * sorted_bytes + usage.keys.min(limit) * pair_bytes
+    }
+
+    /// The memory that a request with only this range may take beyond the usual limit, so that a
+    /// list of ordinary keys works however small that is. Like the index, it grows with the keys.
+    pub fn range_allowance(&self, request: &RangeRequest) -> u64 {
+        match request.sort_target() {
+            SortTarget::Value => 0,
+            _ => self.reader().range_usage(request).keys * ALLOWANCE_PER_KEY_BYTES,
+        }
+    }
+
+    /// The size of the values that a transaction writes again because of `ignore_value`, in its
+    /// larger branch.
+    pub fn kept_bytes(&self, request: &TxnRequest) -> u64 {
+        let kept = |op: &RequestOp| match &op.request {
+            Some(Request::RequestPut(put)) if put.ignore_value => {
+                (self.tree.head(&put.key)).map_or(0, |head| u64::from(head.record_bytes))
+            }
+            Some(Request::RequestTxn(nested)) => self.kept_bytes(nested),
+            _ => 0,
+        };
+        let branch = |ops: &[RequestOp]| ops.iter().map(kept).sum::<u64>();
+        branch(&request.success).max(branch(&request.failure))
     }
 
     pub(crate) fn put_work(&self, request: &PutRequest) -> u64 {

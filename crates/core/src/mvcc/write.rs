@@ -17,16 +17,16 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::MvccError;
-use super::deferred::DeferredRead;
+use super::deferred::{DeferredRead, PairSource};
 use super::engine::{ColdReads, Mvcc};
 use super::leaf::Head;
 use super::operations::{self, Operations};
 use super::range::KeyRange;
-use super::read::{ALWAYS, StateReader, header};
+use super::read::{ALWAYS, StateReader, StoredPair, header};
 use super::record::{key_of, stored_bytes, tombstone};
 use super::txn::{Checks, branch, decide};
 use super::view::View;
-use super::work::bytes_work;
+use super::work::{BYTES_PER_KEY, bytes_work};
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::{
@@ -40,6 +40,9 @@ use etcd_storage::store::{Change, RevisionRow, StoreError};
 /// While the database is cold, ranges with more keys are deferred without looking for their records
 /// in memory.
 const COLD_CHECK_KEYS_MAX: usize = 16;
+/// The intermediate states that one write keeps for its deferred ranges. Each holds copies of the
+/// index's nodes, on every member.
+const FROZEN_STATES_MAX: usize = 1024;
 
 /// A response, and the changes of the revision that the request created, if any.
 pub(super) type Applied<R> = (R, Option<Arc<[Change]>>);
@@ -51,7 +54,8 @@ impl Mvcc {
         debug_assert!(changes.is_empty(), "a write was not finished");
         WriteTxn {
             eager_work: self.eager_work_max,
-            reads: 0,
+            position: 0,
+            frozen: (0, 0),
             mvcc: self,
             changes,
             done: Operations::default(),
@@ -129,8 +133,10 @@ pub struct WriteTxn<'a> {
     /// The remaining work budget for reads that only the response needs. Reads that exceed it are
     /// deferred.
     eager_work: u64,
-    /// The number of ranges and deletions so far.
-    reads: usize,
+    /// The number of operations of a transaction so far, without nested transactions themselves.
+    position: usize,
+    /// The number of frozen states, and of the changes in the last one.
+    frozen: (usize, usize),
 }
 
 impl WriteTxn<'_> {
@@ -140,9 +146,31 @@ impl WriteTxn<'_> {
     }
 
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, MvccError> {
+        self.put_returning(request, request.prev_kv)
+    }
+
+    /// Defers a large previous pair, since a transaction can return thousands.
+    fn put_in_txn(&mut self, request: &PutRequest) -> Result<PutResponse, MvccError> {
+        let previous = || self.mvcc.tree.get(&request.key, self.revision());
+        let previous = request.prev_kv.then(previous).flatten();
+        let large = previous
+            .map(|found| StoredPair::new(&found))
+            .filter(|pair| !self.try_charge(bytes_work(pair.record_bytes.into())));
+        if let Some(pair) = large {
+            self.defer(PairSource::Previous(pair));
+        }
+        self.position += 1;
+        self.put_returning(request, request.prev_kv && large.is_none())
+    }
+
+    fn put_returning(
+        &mut self,
+        request: &PutRequest,
+        prev_kv: bool,
+    ) -> Result<PutResponse, MvccError> {
         self.done.ranges += u64::from(operations::reads(request));
         let is_skipped = || self.mvcc.cold_reads == ColdReads::Skip && self.mvcc.values.is_cold();
-        let previous = if request.ignore_value || request.prev_kv && !is_skipped() {
+        let previous = if request.ignore_value || prev_kv && !is_skipped() {
             self.reader().pair(&request.key, self.revision())
         } else {
             Ok(None)
@@ -160,7 +188,7 @@ impl WriteTxn<'_> {
         self.put_value(request, value)?;
         Ok(PutResponse {
             header: header(self.revision()),
-            prev_kv: previous.filter(|_| request.prev_kv),
+            prev_kv: previous.filter(|_| prev_kv),
         })
     }
 
@@ -233,13 +261,13 @@ impl WriteTxn<'_> {
         {
             prev_kvs = self.reader().records(&revisions, at);
         } else if request.prev_kv {
-            self.defer(RangeRequest {
+            self.defer_range(RangeRequest {
                 key: request.key.clone(),
                 range_end: request.range_end.clone(),
                 ..RangeRequest::default()
             });
         }
-        self.reads += 1;
+        self.position += 1;
         let prev_kvs = self.for_response(prev_kvs)?;
         for key in &keys {
             self.delete(key);
@@ -286,13 +314,13 @@ impl WriteTxn<'_> {
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, MvccError> {
         self.done.ranges += 1;
         let response = self.eager_range(request).transpose().unwrap_or_else(|| {
-            self.defer(request.clone());
+            self.defer_range(request.clone());
             Ok(RangeResponse {
                 header: header(self.revision()),
                 ..RangeResponse::default()
             })
         });
-        self.reads += 1;
+        self.position += 1;
         self.for_response(response)
     }
 
@@ -307,7 +335,14 @@ impl WriteTxn<'_> {
         {
             return Ok(None);
         }
-        let picked = self.reader().pick(request, at)?;
+        let reader = StateReader {
+            memory_max: self.mvcc.eager_work_max.saturating_mul(BYTES_PER_KEY),
+            ..self.reader()
+        };
+        let picked = match reader.pick(request, at) {
+            Err(MvccError::TooLarge) => return Ok(None),
+            picked => picked?,
+        };
         let is_affordable = self.try_charge(bytes_work(picked.record_bytes()));
         is_affordable
             .then(|| self.reader().response(picked, at))
@@ -342,16 +377,22 @@ impl WriteTxn<'_> {
 
     /// Queues a range to be read later, from a view that includes this write's changes so far. The
     /// records of those changes become readable when the write finishes.
-    fn defer(&mut self, request: RangeRequest) {
+    fn defer_range(&mut self, request: RangeRequest) {
+        let ((states, frozen_changes), changes) = (self.frozen, self.changes.len());
+        self.frozen = (states + usize::from(changes > frozen_changes), changes);
+        if self.frozen.0 > FROZEN_STATES_MAX {
+            return self.defer(PairSource::Lost);
+        }
         let view = View {
             revision: self.revision(),
             ..self.mvcc.view()
         };
-        self.mvcc.deferred.push(DeferredRead {
-            position: self.reads,
-            view,
-            request,
-        });
+        self.defer(PairSource::Range(Box::new((view, request))));
+    }
+
+    fn defer(&mut self, source: PairSource) {
+        let position = self.position;
+        self.mvcc.deferred.push(DeferredRead { position, source });
     }
 
     /// Handles a read that only the response needs. If a record is corrupt, the result is empty and
@@ -397,7 +438,7 @@ impl WriteTxn<'_> {
         for op in ops {
             let response = match &op.request {
                 Some(Request::RequestRange(range)) => Response::ResponseRange(self.range(range)?),
-                Some(Request::RequestPut(put)) => Response::ResponsePut(self.put(put)?),
+                Some(Request::RequestPut(put)) => Response::ResponsePut(self.put_in_txn(put)?),
                 Some(Request::RequestDeleteRange(delete)) => {
                     Response::ResponseDeleteRange(self.delete_range(delete)?)
                 }
@@ -443,6 +484,7 @@ impl WriteTxn<'_> {
             revision: self.revision(),
             compact_revision: self.mvcc.compact_revision,
             wanted: ALWAYS,
+            memory_max: u64::MAX,
         }
     }
 

@@ -80,7 +80,7 @@ fn a_read_costs_what_it_returns() {
                 }
                 1 => view.range(&request).unwrap().kvs.len() * usize::from(!request.keys_only),
                 _ => {
-                    let mut response = view.range_response(&request, &|| true).unwrap();
+                    let mut response = view.range_response(&request, u64::MAX, &|| true).unwrap();
                     let values = response.pairs_left();
                     while !response
                         .write(&member.values, 100_000, false, &mut Vec::new())

@@ -21,6 +21,7 @@ use tokio::time::Sleep;
 use tonic::{Code, Status};
 
 use super::head::Head;
+use super::items::count_items;
 use super::messages::{Messages, decode_reason};
 use super::response::{GrpcBody, GrpcResponse, MessageSource, Outgoing, SourceBody};
 use etcd_accounting::{BacklogShare, Meter, RequestMemory, UNCOUNTED_BYTES_MAX};
@@ -31,6 +32,11 @@ use etcd_platform::traces::CallSpan;
 /// The text for an expired deadline.
 const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 
+/// The memory of an item of a list, such as an operation, once it is decoded.
+const DECODED_ITEM_BYTES: usize = 256;
+/// The items of ordinary transactions are not counted.
+const UNCOUNTED_ITEMS_MAX: usize = 1024;
+
 /// Properties shared by all calls of a method.
 #[derive(Clone, Copy)]
 pub struct Method {
@@ -38,6 +44,8 @@ pub struct Method {
     pub counters: &'static GrpcMethod,
     /// Maximum size of a request message.
     pub receive_bytes_max: usize,
+    /// Maximum number of items in all lists of a unary request.
+    pub items_max: usize,
     /// The right that the method requires.
     pub right: Right,
 }
@@ -124,9 +132,10 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
 /// Receives a request within the memory budget, which must stay reserved until the call ends.
 async fn receive<B: Body<Data = Bytes> + Unpin>(
     messages: &mut Messages<B>,
-    context: &Context,
+    (context, method): (&Context, &Method),
     identify: impl Fn(&Context),
 ) -> Result<(Bytes, Option<Box<RequestMemory>>, Option<Box<BacklogShare>>), Status> {
+    messages.is_reserved = true;
     let announced = poll_fn(|cx| messages.poll_announced_bytes(cx)).await?;
     let (meter, mut memory, mut backlog) = (&context.meter, None, None);
     if announced > UNCOUNTED_BYTES_MAX {
@@ -142,12 +151,27 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
         .await
         .unwrap_or_else(|| Err(Status::unknown("EOF")))?;
     meter.await_member();
-    // A compressed request can expand beyond its announced length, so the excess is charged too.
-    if encoded.len() > announced.max(UNCOUNTED_BYTES_MAX) {
+    // Decompression and decoding can expand a request, so the excess is charged too.
+    let bytes = match encoded.len() {
+        ..=UNCOUNTED_BYTES_MAX => 0,
+        length => length + decoded_bytes(method, &encoded)?,
+    };
+    if bytes > announced {
         identify(context);
-        backlog = meter.hold_backlog(encoded.len() - announced)?.map(Box::new);
+        backlog = meter.hold_backlog(bytes - announced)?.map(Box::new);
     }
     Ok((encoded, memory, backlog))
+}
+
+fn decoded_bytes(method: &Method, encoded: &[u8]) -> Result<usize, Status> {
+    match count_items(method.path, encoded) {
+        ..=UNCOUNTED_ITEMS_MAX => Ok(0),
+        items if items <= method.items_max => Ok(items * DECODED_ITEM_BYTES),
+        items => Err(Status::invalid_argument(format!(
+            "etcdserver: the request has {items} operations or other items, and at most {} are allowed; split it",
+            method.items_max
+        ))),
+    }
 }
 
 /// The request of a server-streaming call. Anything else the client sends is discarded.
@@ -184,12 +208,13 @@ where
         mut messages,
         head,
         mut counted,
-        ..
+        method,
     } = call;
     let deadline = deadline(&head);
     let mut kept = Bytes::new();
     let run = async {
-        let (encoded, _memory, _backlog) = receive(&mut messages, &context, identify).await?;
+        let (encoded, _memory, _backlog) =
+            receive(&mut messages, (&context, &method), identify).await?;
         drop(messages);
         kept = encoded.clone();
         let request = Q::decode(encoded).map_err(|error| {
@@ -251,6 +276,10 @@ where
     let mut messages = call.messages;
     let run = async {
         let request = only(messages.next().await)?;
+        // The stream may keep the request, whose fields are slices of its buffer.
+        if messages.last_bytes > UNCOUNTED_BYTES_MAX {
+            call.context.meter.keep(messages.last_bytes)?;
+        }
         drop(messages);
         handler(&call.context, request).await
     };

@@ -13,7 +13,7 @@ use prost::{DecodeError, Message};
 use tonic::Status;
 
 use super::frames::Frames;
-use etcd_accounting::Meter;
+use etcd_accounting::{BacklogShare, Meter, UNCOUNTED_BYTES_MAX};
 use etcd_base::pb::TXN_TOO_DEEP;
 use etcd_platform::metrics::GrpcMethod;
 
@@ -26,6 +26,12 @@ pub struct Messages<B> {
     ended: bool,
     method: &'static GrpcMethod,
     pub(super) meter: Meter,
+    /// Whether the caller reserves the memory of the messages. Otherwise a large one is in the
+    /// backlog while it arrives.
+    pub(super) is_reserved: bool,
+    arriving: Option<Box<BacklogShare>>,
+    /// The size of the last message.
+    pub(super) last_bytes: usize,
 }
 
 impl<B> Drop for Messages<B> {
@@ -47,6 +53,9 @@ where
             ended: false,
             method,
             meter: Meter::default(),
+            is_reserved: false,
+            arriving: None,
+            last_bytes: 0,
         }
     }
 
@@ -92,6 +101,7 @@ where
             match self.take_message() {
                 Ok(None) => {}
                 Ok(Some(message)) => {
+                    (self.arriving, self.last_bytes) = (None, message.len());
                     self.method.received(message.len());
                     self.meter.received(message.len());
                     return Poll::Ready(Some(Ok(message)));
@@ -146,6 +156,13 @@ where
     /// Takes a message from the received bytes if it is complete.
     fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some((flag, message)) = self.frames.take()? else {
+            if !self.is_reserved
+                && self.arriving.is_none()
+                && let Some(bytes) = self.frames.announced_bytes()
+                && bytes > UNCOUNTED_BYTES_MAX
+            {
+                self.arriving = self.meter.hold_backlog(bytes)?.map(Box::new);
+            }
             return Ok(None);
         };
         match flag {

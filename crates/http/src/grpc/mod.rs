@@ -14,6 +14,7 @@ mod frames;
 #[cfg(any(test, feature = "fuzz"))]
 mod fuzz;
 mod head;
+mod items;
 mod messages;
 mod response;
 mod status;

@@ -15,7 +15,7 @@ use super::call_limits::CallLimits;
 use super::requests::{RequestBody, Requests, many, one};
 use super::responses::Responses;
 use crate::grpc::GrpcBody;
-use etcd_accounting::Connection;
+use etcd_accounting::{Clients, Connection};
 use etcd_base::pb::schema;
 
 pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
@@ -35,6 +35,7 @@ pub type GrpcCall = Box<
 /// What all calls share.
 pub(super) struct Calls {
     pub(super) call: GrpcCall,
+    pub(super) clients: Option<Arc<Clients>>,
     pub(super) limits: Arc<CallLimits>,
     /// Maximum length of the text of a message.
     pub(super) text_bytes_max: usize,
@@ -68,6 +69,7 @@ impl Calls {
         } = call;
         let prepare = async {
             let mut requests = Requests::new(body, method.request, self.text_bytes_max);
+            requests.sender = self.clients.clone().map(|it| (it, connection.clone()));
             let first = requests.next().await.transpose();
             let messages = if method.has_many_requests {
                 many(first?, requests, reads_all)

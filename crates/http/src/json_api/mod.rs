@@ -46,6 +46,7 @@ use call_limits::CallLimits;
 pub use calls::GrpcCall;
 use calls::{Call, Calls};
 use errors::{not_found, reject};
+use etcd_accounting::Clients;
 use etcd_platform::net::origins::SEC_FETCH_SITE;
 use etcd_platform::net::response::{HttpResponse, error};
 #[cfg(any(test, feature = "fuzz"))]
@@ -80,6 +81,8 @@ pub type CertificateCheck = Box<dyn Fn(&RemoteEnd) -> bool + Send + Sync>;
 pub struct Backend {
     /// Makes a gRPC call.
     pub call: GrpcCall,
+    /// Counts the text of requests while it arrives. A proxy has no memory budget.
+    pub clients: Option<Arc<Clients>>,
     /// Maximum size of a request message.
     pub message_bytes_max: usize,
     /// Maximum number of concurrent calls of a client.
@@ -96,6 +99,7 @@ pub fn json_api(backend: Backend) -> JsonApi {
             // Base64 takes a third more, and there are names and spaces.
             text_bytes_max: backend.message_bytes_max.saturating_mul(2),
             call: backend.call,
+            clients: backend.clients,
             limits: CallLimits::new(backend.calls_max),
         }),
         routes: routes(),

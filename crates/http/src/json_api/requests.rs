@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -20,6 +21,7 @@ use tonic::Status;
 use super::decode::decode;
 use crate::grpc::FRAME_HEAD_BYTES;
 use crate::listener::IncomingBody;
+use etcd_accounting::{BacklogShare, Clients, Connection, Meter, UNCOUNTED_BYTES_MAX};
 use etcd_base::pb::schema::Message;
 
 /// The messages of a request body. Their text is kept until it is complete; everything between them
@@ -34,6 +36,9 @@ pub(super) struct Requests<B> {
     is_over: bool,
     /// Maximum length of the text of a message.
     text_bytes_max: usize,
+    /// In whose backlog a long text is while it arrives.
+    pub(super) sender: Option<(Arc<Clients>, Connection)>,
+    arriving: Option<BacklogShare>,
 }
 
 /// Where the object at the start of a text ends. Whether it is valid is left to the decoder.
@@ -75,6 +80,8 @@ impl<B: Body<Data = Bytes> + Unpin> Requests<B> {
             object: Object::default(),
             is_over: false,
             text_bytes_max,
+            sender: None,
+            arriving: None,
         }
     }
 
@@ -99,7 +106,7 @@ impl<B: Body<Data = Bytes> + Unpin> Requests<B> {
                 None => self.is_over = true,
             }
         };
-        self.text.clear();
+        (self.text, self.arriving) = (BytesMut::new(), None);
         self.seen = 0;
         self.is_over = true;
         Poll::Ready(Some(Err(failure)))
@@ -118,6 +125,7 @@ impl<B: Body<Data = Bytes> + Unpin> Requests<B> {
             let spaces = self.text.iter().take_while(is_space).count();
             self.text.advance(spaces);
         }
+        self.arriving = None;
         let end = self.object.end(&self.text[self.seen..]);
         let end = end.map(|more| self.seen + more);
         if end.unwrap_or(self.text.len()) > self.text_bytes_max {
@@ -132,6 +140,13 @@ impl<B: Body<Data = Bytes> + Unpin> Requests<B> {
             None if self.is_over && !self.text.is_empty() => self.text.len(),
             None => {
                 self.seen = self.text.len();
+                if let Some((clients, connection)) = &self.sender
+                    && self.seen > UNCOUNTED_BYTES_MAX
+                {
+                    // The call, which has a meter of its own, begins with the complete message.
+                    let meter = Meter::new(clients, "JSON", true, connection.clone(), None);
+                    self.arriving = meter.hold_backlog(self.seen)?;
+                }
                 return Ok(None);
             }
         };

@@ -291,6 +291,7 @@ mod tests {
     #[tokio::test]
     async fn a_message_that_is_too_large_closes_its_session_with_the_reason() {
         let calls = Calls {
+            clients: None,
             call: Box::new(|_, _, _| unreachable!("no request is complete")),
             limits: CallLimits::new(1),
             text_bytes_max: 100,
@@ -349,6 +350,7 @@ mod tests {
     async fn a_large_response_is_one_message_in_fragments() {
         let (method, _, expected) = large_txn();
         let calls = Calls {
+            clients: None,
             call: Box::new(|_, _, _| Box::pin(std::future::ready(large_txn().1))),
             limits: CallLimits::new(1),
             text_bytes_max: 100,

@@ -272,6 +272,7 @@ async fn serve(
     }
     let calls = services.clone();
     let json = Arc::new(json_api(Backend {
+        clients: None,
         message_bytes_max: services.message_bytes_max(),
         call: Box::new(move |connection, _, mut request| {
             // Otherwise the proxy's certificate would make the caller a user.

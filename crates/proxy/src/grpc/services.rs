@@ -54,6 +54,8 @@ struct Inner {
 
 /// Size allowed for a message in addition to the request it contains.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
+/// The operations of a request. The proxy does not know the members' limit, which is usually lower.
+const PROXIED_ITEMS_MAX: usize = 1 << 18;
 
 impl Services {
     pub(super) fn new(kv: Kv, members: Arc<Members>, logs_calls: bool) -> Self {
@@ -67,6 +69,7 @@ impl Services {
                 path,
                 counters: metrics::global().grpc.method(path)?,
                 receive_bytes_max,
+                items_max: PROXIED_ITEMS_MAX,
                 // Left to the cluster.
                 right: Right::Nothing,
             };

@@ -375,3 +375,22 @@ fn a_slow_connection_keeps_its_calls_until_it_has_passed_them() {
         expected.map(|ticks| Some((ticks, Reclaim::Cancel)))
     );
 }
+
+#[test]
+fn large_reads_share_the_overflow_and_block_nobody() {
+    let mut budget = Budget::new(Ceiling::of_budget(800));
+    let mut request =
+        |connection, purpose, bytes| budget.request(holder(connection), purpose, bytes, ());
+    let first = request(0, Purpose::LargeRead, 800);
+    let huge = request(1, Purpose::LargeRead, 5000);
+    let small = request(NEIGHBOURS, Purpose::LargeRead, 200);
+    let usual = request(1, Purpose::Response, 100);
+    budget.grant(|_| {});
+    assert_eq!((budget.used(), budget.overflow()), (100, 1000));
+    assert!(budget.owner(huge).unwrap().1);
+    [first, small, usual]
+        .into_iter()
+        .for_each(|id| _ = budget.release(id));
+    budget.grant(|_| {});
+    assert_eq!((budget.used(), budget.overflow()), (0, 5000));
+}

@@ -1,9 +1,11 @@
 //! Watch streams, as services use them: they send requests to the hub, and receive deliveries from
 //! a bounded queue.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+
+use tonic::Status;
 
 use super::deliveries::{Queue, Taken};
 use super::inbox::{Inbox, Request};
@@ -12,6 +14,9 @@ use etcd_base::failpoint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_core::watch::{Delivery, Reader};
 use etcd_platform::metrics;
+
+/// The memory of a watcher besides its keys.
+const WATCHER_BYTES: usize = 192;
 
 /// Opens watch streams.
 pub struct Watches(pub(crate) Arc<Inbox>);
@@ -22,7 +27,8 @@ impl Watches {
         WatchStream {
             inbox: self.0.clone(),
             queue: self.0.open(client.clone()),
-            watchers: BTreeSet::new(),
+            requested: VecDeque::new(),
+            watchers: BTreeMap::new(),
         }
     }
 }
@@ -31,7 +37,9 @@ impl Watches {
 pub struct WatchStream {
     inbox: Arc<Inbox>,
     queue: Arc<Queue>,
-    watchers: BTreeSet<i64>,
+    /// The counted memory of each watcher that awaits its response, and of each that exists.
+    requested: VecDeque<usize>,
+    watchers: BTreeMap<i64, usize>,
 }
 
 impl WatchStream {
@@ -40,6 +48,21 @@ impl WatchStream {
     pub fn create(&self, reader: Reader, request: WatchCreateRequest) {
         self.inbox
             .request(&self.queue, Request::Create(reader, request));
+    }
+
+    /// [`Self::create`] for a client's request, if its connection may keep the memory. A stream
+    /// uses only one of the two.
+    pub fn try_create(
+        &mut self,
+        reader: Reader,
+        request: WatchCreateRequest,
+    ) -> Result<(), Status> {
+        let keys_bytes = request.key.len() + request.range_end.len();
+        let bytes = WATCHER_BYTES + keys_bytes + size_of_val(&request.filters[..]);
+        self.queue.meter.keep(bytes)?;
+        self.requested.push_back(bytes);
+        self.create(reader, request);
+        Ok(())
     }
 
     /// Cancels a watcher. There is no response for an unknown ID.
@@ -72,9 +95,17 @@ impl WatchStream {
             metrics::global().pending_events.add(-(events as i64));
             metrics::global().watch_events.add(events as u64);
         }
+        let meter = &self.queue.meter;
         match next {
-            Some(Delivery::Created { watch_id, .. }) if self.watchers.insert(watch_id) => {
-                self.queue.meter.add_watchers(1)
+            Some(Delivery::Created { watch_id, .. }) => {
+                let bytes = self.requested.pop_front().unwrap_or(0);
+                match self.watchers.insert(watch_id, bytes) {
+                    Some(former) => meter.release(former),
+                    None => meter.add_watchers(1),
+                }
+            }
+            Some(Delivery::Refused { .. }) => {
+                meter.release(self.requested.pop_front().unwrap_or(0))
             }
             // A watcher can be canceled after a compaction has ended it.
             Some(
@@ -82,7 +113,12 @@ impl WatchStream {
                 | Delivery::Compacted { watch_id, .. }
                 | Delivery::Damaged { watch_id, .. }
                 | Delivery::Denied { watch_id },
-            ) if self.watchers.remove(&watch_id) => self.queue.meter.add_watchers(-1),
+            ) => {
+                if let Some(bytes) = self.watchers.remove(&watch_id) {
+                    meter.release(bytes);
+                    meter.add_watchers(-1);
+                }
+            }
             _ => {}
         }
         Poll::Ready(next)
