@@ -19,6 +19,7 @@ mod disks;
 mod doctor;
 mod durability;
 mod entries;
+mod extreme_requests;
 mod failover;
 mod files;
 mod forcing;
