@@ -184,6 +184,11 @@ pub trait DiskFile: Debug + Send + Sync {
         let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
         self.write_at(&parts.concat(), offset)
     }
+    /// Has the effect of writing zeros, space included, but only changes the file system's metadata.
+    /// Returns `false`, having done nothing, if the file system cannot do that.
+    fn zero_range(&self, _offset: u64, _bytes: usize) -> io::Result<bool> {
+        Ok(false)
+    }
     /// Truncates the file, or extends it with a hole.
     fn set_size(&self, size: u64) -> io::Result<()>;
     /// Extends the file to at least `size` bytes of zeros, with reserved space if the file system

@@ -235,6 +235,11 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    fn zero_range(&self, offset: u64, bytes: usize) -> io::Result<bool> {
+        let zero = FallocateFlags::FALLOC_FL_ZERO_RANGE;
+        reserve(&self.file, zero, offset, bytes as u64)
+    }
+
     fn set_size(&self, size: u64) -> io::Result<()> {
         self.file.set_len(size)
     }

@@ -283,6 +283,10 @@ impl DiskFile for ReserveFile {
         self.preallocate((offset, size), || self.file.clear_from(offset, size))
     }
 
+    fn zero_range(&self, offset: u64, bytes: usize) -> io::Result<bool> {
+        self.retry(|| self.file.zero_range(offset, bytes))
+    }
+
     fn prepare(&self, offset: u64, bytes: usize) -> io::Result<bool> {
         self.retry(|| self.file.prepare(offset, bytes))
     }

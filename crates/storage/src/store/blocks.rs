@@ -226,7 +226,7 @@ impl BlockFile {
             head: RwLock::new(head),
             groups: RwLock::default(),
             dirty_groups: Mutex::default(),
-            buffered: RwLock::new(WriteBuffer::new(file_bytes)),
+            buffered: RwLock::default(),
             unsynced_bytes: AtomicU64::new(0),
             is_committing: AtomicBool::new(false),
             readahead: Arc::default(),
@@ -311,9 +311,13 @@ impl BlockFile {
     /// Readers can continue in the meantime, since writes may take long on a busy disk.
     fn write_buffered(&self) -> io::Result<()> {
         let buffered = self.buffered.upgradable_read();
-        // A corrupt block that is free must not stay so when it becomes padding.
-        let is_sound = !self.has_corruption.load(Ordering::Relaxed);
-        buffered.write_all(is_sound, |offset, blocks| self.write_file(offset, blocks))?;
+        buffered.write_all(|offset, blocks, are_zeros| {
+            if are_zeros && self.file.zero_range(offset, blocks.len() * BLOCK_BYTES)? {
+                self.read_back.written(offset, blocks);
+                return Ok(());
+            }
+            self.write_file(offset, blocks)
+        })?;
         RwLockUpgradableReadGuard::upgrade(buffered).clear();
         Ok(())
     }
@@ -510,9 +514,11 @@ impl BlockFile {
         // Checksums beyond the end can remain: those blocks are written before they are read again.
         let blocks = (len / BLOCK_BYTES as u64).saturating_sub(1);
         self.write_buffered()?;
+        if file_bytes(blocks) < self.file.size()? {
+            self.buffered.write().forget_written();
+        }
         self.shrink_head(blocks)?;
         self.file.set_size(file_bytes(blocks))?;
-        self.buffered.write().resized(file_bytes(blocks));
         self.read_back.truncated(file_bytes(blocks));
         self.resize_groups(blocks);
         Ok(())

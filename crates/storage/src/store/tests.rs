@@ -14,7 +14,7 @@ use std::sync::Arc;
 use sample::{Model, create, open};
 
 use super::*;
-use etcd_base::disk::RealDisk;
+use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_base::types::Revision;
 
 #[test]
@@ -67,6 +67,9 @@ fn a_large_value_is_written_once_and_without_its_padding() {
     let mut store = Store::create(Arc::new(RealDisk), directory.path(), 1 << 20).unwrap();
     let revision = |main| Revision::new(main, 0);
     let change = |main| sample::put(revision(main), b"key", &vec![main as u8; 550_000]);
+    let probe = RealDisk.open(&directory.path().join("probe"), Access::Create);
+    let can_zero = probe.unwrap().zero_range(0, 4096).unwrap();
+    let bytes_max = if can_zero { 700_000 } else { 1_200_000 };
     // Later checkpoints reuse the space of the earlier ones.
     for main in 2..20 {
         let checkpoint = Checkpoint {
@@ -75,8 +78,10 @@ fn a_large_value_is_written_once_and_without_its_padding() {
             ..Checkpoint::default()
         };
         let written = store.write(&checkpoint).unwrap().bytes;
-        assert!(written < 700_000, "{written} bytes for revision {main}");
+        assert!(written < bytes_max, "{written} bytes for revision {main}");
     }
+    // Padding keeps its space, so that a later page can use it on a full disk.
+    assert!(store.size().unwrap().allocated_bytes > 4 << 20);
     drop(store);
     let (store, _) = open(&directory);
     for main in 17..20 {

@@ -7,8 +7,8 @@
 //! A commit that exceeds half of redb's cache also reads each spilled page back for its checksum,
 //! and then writes it again unchanged. That second write is dropped here.
 //!
-//! redb pads a page with zeros to a power of two. Long padding is not written either where the file
-//! is known to have zeros, so the file has the same content as if it had been (ADR 11).
+//! redb pads a page with zeros to a power of two. Long padding is passed on separately, so that the
+//! file system can zero it without a write (ADR 11).
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -42,38 +42,30 @@ pub(super) struct WriteBuffer {
     uncommitted: HashMap<u64, Option<u128>>,
     /// Random, so that no client can craft values with equal hashes.
     seed: u64,
-    /// Which blocks of the file have zeros, because this process has written those or has grown the
-    /// file. The checksums cannot tell: after a crash, free blocks need not match them.
-    has_zeros: Vec<bool>,
 }
 
-impl WriteBuffer {
-    /// For a file of this size.
-    pub(super) fn new(file_bytes: u64) -> Self {
+impl Default for WriteBuffer {
+    fn default() -> Self {
         Self {
             blocks: BTreeMap::new(),
             uncommitted: HashMap::new(),
             seed: RandomState::new().hash_one(()),
-            has_zeros: vec![false; (file_bytes as usize).div_ceil(BLOCK_BYTES)],
         }
     }
+}
 
-    /// Adds whole blocks at `offset` in the file, replacing buffered ones. Returns how much more
-    /// there is to write, or `None` if it has had all of them already.
+impl WriteBuffer {
+    /// Adds whole blocks at `offset` in the file, replacing buffered ones. Returns the size of
+    /// those besides zeros that it did not have already, or `None` if nothing has changed.
     pub(super) fn put(&mut self, offset: u64, data: &[u8]) -> Option<u64> {
         let (offsets, mut bytes) = ((offset..).step_by(BLOCK_BYTES), None);
         for (at, block) in offsets.zip(data.chunks(BLOCK_BYTES)) {
             let content = Some(block).filter(|it| **it != ZEROS);
             let hash = content.map(|it| XxHash3_128::oneshot_with_seed(self.seed, it));
-            if self.uncommitted.insert(at, hash) == Some(hash) {
-                continue;
+            if self.uncommitted.insert(at, hash) != Some(hash) {
+                self.blocks.insert(at, content.map(Box::from));
+                *bytes.get_or_insert(0) += content.map_or(0, <[u8]>::len) as u64;
             }
-            self.blocks.insert(at, content.map(Box::from));
-            let is_there = self.has_zeros.get_mut(index(at)).is_some_and(|has_zeros| {
-                *has_zeros &= content.is_none();
-                *has_zeros
-            });
-            *bytes.get_or_insert(0) += if is_there { 0 } else { BLOCK_BYTES as u64 };
         }
         bytes
     }
@@ -87,17 +79,9 @@ impl WriteBuffer {
         })
     }
 
-    /// Makes later blocks be written even if they were added before: after a commit.
+    /// Makes later blocks be written whatever the file has: after a commit, or a truncation.
     pub(super) fn forget_written(&mut self) {
         self.uncommitted = HashMap::new();
-    }
-
-    /// Records that the file has been truncated, or extended with a hole. Nothing may be buffered.
-    pub(super) fn resized(&mut self, file_bytes: u64) {
-        if index(file_bytes) < self.has_zeros.len() {
-            self.forget_written();
-        }
-        self.has_zeros.resize(index(file_bytes), true);
     }
 
     /// Whether any of the bytes at `offset` are buffered.
@@ -106,39 +90,31 @@ impl WriteBuffer {
         there.next().is_some()
     }
 
-    /// Drops the blocks, which must have been written.
     pub(super) fn clear(&mut self) {
-        for (at, block) in std::mem::take(&mut self.blocks) {
-            if let Some(has_zeros) = self.has_zeros.get_mut(index(at)) {
-                *has_zeros = block.is_none();
-            }
-        }
+        self.blocks.clear();
     }
 
-    /// Passes the blocks to `write`, with adjacent ones combined. They remain buffered, so that
-    /// readers can still find them. Unless the file `is_sound`, its zeros are written again too.
+    /// Passes all blocks to `write`, with adjacent ones combined, and says whether they are a long
+    /// run of zeros. They remain buffered, so that readers can still find them.
     pub(super) fn write_all(
         &self,
-        is_sound: bool,
-        mut write: impl FnMut(u64, &[IoSlice<'_>]) -> io::Result<()>,
+        mut write: impl FnMut(u64, &[IoSlice<'_>], bool) -> io::Result<()>,
     ) -> io::Result<()> {
         let is_adjacent = |at: u64, next: u64| at + BLOCK_BYTES as u64 == next;
-        let is_there = |at: u64| is_sound && self.has_zeros.get(index(at)) == Some(&true);
-        let all = Vec::from_iter(self.blocks.iter().map(|(at, it)| (*at, content(it))));
-        let alike = all.chunk_by(|a, b| is_adjacent(a.0, b.0) && is_there(a.0) == is_there(b.0));
-        let needed = alike.filter(|run| run.len() < GAP_BLOCKS_MIN || !is_there(run[0].0));
-        let needed = Vec::from_iter(needed.flatten());
-        let runs = needed.chunk_by(|a, b| is_adjacent(a.0, b.0));
+        let mut all = Vec::from_iter(self.blocks.iter().map(|(at, it)| (*at, it.is_none(), it)));
+        for run in all.chunk_by_mut(|a, b| is_adjacent(a.0, b.0) && a.1 && b.1) {
+            if run.len() < GAP_BLOCKS_MIN {
+                run.iter_mut().for_each(|(_, is_gap, _)| *is_gap = false);
+            }
+        }
+        let runs = all.chunk_by(|a, b| is_adjacent(a.0, b.0) && a.1 == b.1);
         for run in runs.flat_map(|run| run.chunks(CALL_BLOCKS_MAX)) {
-            let parts = Vec::from_iter(run.iter().map(|(_, block)| IoSlice::new(block)));
-            write(run[0].0, &parts)?;
+            let parts = Vec::from_iter(run.iter().map(|(.., block)| IoSlice::new(content(block))));
+            let (offset, is_gap, _) = run[0];
+            write(offset, &parts, is_gap)?;
         }
         Ok(())
     }
-}
-
-fn index(offset: u64) -> usize {
-    offset as usize / BLOCK_BYTES
 }
 
 fn content(block: &Option<Box<[u8]>>) -> &[u8] {
@@ -153,7 +129,7 @@ mod tests {
     fn adjacent_blocks_are_coalesced_and_the_last_write_wins() {
         let block = |byte: u8| vec![byte; BLOCK_BYTES];
         let at = |block: u64| block * BLOCK_BYTES as u64;
-        let mut buffered = WriteBuffer::new(0);
+        let mut buffered = WriteBuffer::default();
         buffered.put(at(5), &block(5));
         buffered.put(at(3), &[block(3), block(4)].concat());
         buffered.put(at(9), &block(1));
@@ -161,12 +137,12 @@ mod tests {
         assert!(buffered.overlaps(at(4), 2 * BLOCK_BYTES));
         assert!(!buffered.overlaps(at(6), 3 * BLOCK_BYTES));
         let mut written = Vec::new();
-        let write = |offset, blocks: &[IoSlice<'_>]| {
+        let write = |offset, blocks: &[IoSlice<'_>], _| {
             let blocks: Vec<u8> = blocks.iter().flat_map(|it| it.to_vec()).collect();
             written.push((offset, blocks));
             Ok(())
         };
-        buffered.write_all(true, write).unwrap();
+        buffered.write_all(write).unwrap();
         let run = [block(3), block(4), block(5)].concat();
         assert_eq!(written, [(at(3), run), (at(9), block(9))]);
         assert!(buffered.overlaps(at(9), BLOCK_BYTES));
@@ -178,7 +154,7 @@ mod tests {
     fn the_file_has_the_last_content_of_each_block() {
         use rand::{RngExt, SeedableRng};
         const BLOCKS: usize = 4 * GAP_BLOCKS_MIN;
-        let (mut dropped, mut served, mut skipped) = (0, 0, 0);
+        let (mut dropped, mut served, mut gaps) = (0, 0, 0);
         let expand = |bytes: &[u8]| {
             bytes
                 .iter()
@@ -187,9 +163,8 @@ mod tests {
         };
         for seed in 0..50 {
             let mut random = rand::rngs::SmallRng::seed_from_u64(seed);
-            // Whatever an earlier process has left.
             let (mut file, mut model) = ([9u8; BLOCKS], [9u8; BLOCKS]);
-            let mut buffer = WriteBuffer::new((BLOCKS * BLOCK_BYTES) as u64);
+            let mut buffer = WriteBuffer::default();
             for _ in 0..100 {
                 let count = [1, 2, 2 * GAP_BLOCKS_MIN][random.random_range(0..3)];
                 let first = random.random_range(0..=BLOCKS - count);
@@ -200,23 +175,20 @@ mod tests {
                     let added = buffer.put(offset, &expand(&model[blocks.clone()]).concat());
                     dropped += u32::from(added.is_none());
                 } else {
-                    let (is_sound, mut written) = (random.random_bool(0.8), 0);
-                    let write = |offset: u64, parts: &[IoSlice<'_>]| {
-                        written += parts.len();
-                        let blocks = file[index(offset)..].iter_mut();
-                        Ok(blocks.zip(parts).for_each(|(block, part)| *block = part[0]))
+                    let write = |offset: u64, parts: &[IoSlice<'_>], is_gap: bool| {
+                        gaps += u32::from(is_gap);
+                        let blocks = file[offset as usize / BLOCK_BYTES..].iter_mut();
+                        for (block, part) in blocks.zip(parts) {
+                            *block = if is_gap { 0 } else { part[0] };
+                        }
+                        Ok(())
                     };
-                    buffer.write_all(is_sound, write).unwrap();
-                    assert!(is_sound || written == buffer.blocks.len());
-                    skipped += u32::from(written < buffer.blocks.len());
+                    buffer.write_all(write).unwrap();
                     buffer.clear();
                     assert_eq!(file, model, "seed {seed}");
-                    if random.random_bool(0.5) {
+                    if random.random_bool(0.3) {
                         buffer.forget_written();
-                    } else if random.random_bool(0.3) {
-                        buffer.resized(offset);
-                        buffer.resized((BLOCKS * BLOCK_BYTES) as u64);
-                        file[first..].fill(0);
+                        file[first..].fill(9);
                         model = file;
                     }
                 }
@@ -228,21 +200,21 @@ mod tests {
             }
         }
         assert!(
-            dropped.min(served).min(skipped) > 50,
-            "{dropped} {served} {skipped}"
+            dropped.min(served).min(gaps) > 50,
+            "{dropped} {served} {gaps}"
         );
     }
 
     #[test]
     fn a_long_run_is_split() {
-        let mut buffered = WriteBuffer::new(0);
+        let mut buffered = WriteBuffer::default();
         buffered.put(0, &vec![1; 3 * CALL_BLOCKS_MAX / 2 * BLOCK_BYTES]);
         let mut calls = Vec::new();
-        let write = |offset, blocks: &[IoSlice<'_>]| {
+        let write = |offset, blocks: &[IoSlice<'_>], _| {
             calls.push((offset, blocks.len()));
             Ok(())
         };
-        buffered.write_all(true, write).unwrap();
+        buffered.write_all(write).unwrap();
         let second = (CALL_BLOCKS_MAX * BLOCK_BYTES) as u64;
         assert_eq!(calls, [(0, CALL_BLOCKS_MAX), (second, CALL_BLOCKS_MAX / 2)]);
     }
