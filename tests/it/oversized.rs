@@ -38,11 +38,13 @@ impl Trial {
 
     /// The program must end by itself, and print what is `expected`.
     fn expect_with(&mut self, line: &str, stdin: Stdio, mebibytes_max: u64, expected: &str) {
-        let mut words = line.split(' ');
+        let mut words = line.split(' ').peekable();
+        let variable = words.next_if(|word| word.contains('='));
         let program = Path::new(env!("CARGO_BIN_EXE_etcd")).with_file_name(words.next().unwrap());
         let path = self.directory.path().join("output");
         let output = File::create(&path).unwrap();
         let mut command = isolated_command(&program, self.directory.path());
+        command.envs(variable.and_then(|it| it.split_once('=')));
         command.args(words).stdin(stdin);
         command.stdout(output.try_clone().unwrap()).stderr(output);
         let (mut child, began) = (Running(command.spawn().unwrap()), Instant::now());
@@ -160,6 +162,12 @@ fn endless_input_is_refused() {
     let line = format!("{etcdctl} put k --max-request-bytes=10000000");
     trial.expect_with(
         &line,
+        input(&vec![0; 9_000_000]),
+        MEBIBYTES_MAX,
+        "received message larger",
+    );
+    trial.expect_with(
+        &format!("ETCDCTL_MAX_REQUEST_BYTES=10000000 {etcdctl} put k"),
         input(&vec![0; 9_000_000]),
         MEBIBYTES_MAX,
         "received message larger",

@@ -55,8 +55,8 @@ where
     logging::flush();
     // As in etcd, which does not write `Error:` in front.
     match parent {
-        "gateway" => println!("{reason}"),
-        _ => eprintln!("{reason}"),
+        "gateway" => etcd_cli::say(reason)?,
+        _ => etcd_cli::eprint(reason),
     }
     Err(Failure::silent(code::ERROR))
 }

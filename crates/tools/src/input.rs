@@ -9,6 +9,7 @@ use std::io::{BufRead, BufReader, Error, ErrorKind, IsTerminal, Read, Take};
 use std::os::fd::AsFd;
 
 use encoding_rs::{Encoding, UTF_8};
+use etcd_base::go::parse_int;
 use etcd_cli::Flags;
 use etcd_client::ClientConfig;
 
@@ -23,7 +24,10 @@ impl InputLimit {
     pub(crate) const DEFAULT: Self = Self(ClientConfig::REQUEST_BYTES_MAX as u64 * INPUT_FACTOR);
 
     pub(crate) fn of(flags: &Flags) -> Self {
-        let given = u64::try_from(flags.int("max-request-bytes")).unwrap_or(0);
+        // The environment reaches the flags only when a client is created.
+        let variable = std::env::var("ETCDCTL_MAX_REQUEST_BYTES").unwrap_or_default();
+        let given = parse_int(&variable, 0).unwrap_or(flags.int("max-request-bytes"));
+        let given = u64::try_from(given).unwrap_or(0);
         Self(given.saturating_mul(INPUT_FACTOR).max(Self::DEFAULT.0))
     }
 

@@ -282,7 +282,7 @@ impl Jwt {
             if path.as_os_str().is_empty() {
                 Ok(Vec::new())
             } else {
-                std::fs::read(path).map_err(|error| {
+                etcd_base::disk::read_named_file(path).map_err(|error| {
                     let shown = path
                         .to_str()
                         .map_or(path, |name| Path::new(file_name(name)));

@@ -168,9 +168,11 @@ fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server
 pub(super) fn cluster_tls(flags: &Flags) -> Result<TlsOptions, ProxyError> {
     let cert = flags.text("cert");
     if !cert.is_empty() {
-        let file = std::fs::read(&cert).map_err(|source| ProxyError::OpenCertificate {
-            path: PathBuf::from(&cert),
-            source,
+        let file = etcd_base::disk::read_named_file(cert.as_ref()).map_err(|source| {
+            ProxyError::OpenCertificate {
+                path: PathBuf::from(&cert),
+                source,
+            }
         })?;
         // What is wrong with a file is found when it is used.
         let found = tls::certificate(&file).ok();

@@ -142,7 +142,10 @@ impl Display {
     pub(crate) fn show(&self, response: &impl Printable) -> Result<(), Failure> {
         let mut out = TextOutput::lock();
         let printed = match self.format {
-            Format::Simple if response.is_styled() => response.simple(out.unescaped(), self),
+            // `--print-value-only` asks for the bytes, and scripts get them through `docker exec -t`.
+            Format::Simple if response.is_styled() || self.value_only => {
+                response.simple(out.unescaped(), self)
+            }
             Format::Simple => response.simple(&mut out, self),
             Format::Fields => response.fields(&mut out, self.hex),
             Format::Table => match response.titles() {

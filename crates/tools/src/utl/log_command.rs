@@ -130,7 +130,8 @@ fn read_member(
         .then(|| Replay::begin_empty(&state));
     let mut replay = replay.transpose().map_err(Failure::error)?;
     let (mut requested, mut time, mut uncertain) = (RequestedChanges::new(selector), None, 0_u64);
-    let mut entries = VecDeque::new();
+    // Printed at the end, because the member may delete files while a pager holds the output back.
+    let (mut entries, mut found) = (VecDeque::new(), Vec::new());
     loop {
         if entries.is_empty() {
             entries = member.read().map_err(Failure::error)?.into();
@@ -169,9 +170,16 @@ fn read_member(
         };
         for changed in changes {
             uncertain += u64::from(!is_certain);
-            listing.add(Changed { time, ..changed })?;
+            // A slice would keep the whole entry in memory.
+            let key = Bytes::copy_from_slice(&changed.key);
+            found.push(Changed {
+                time,
+                key,
+                ..changed
+            });
         }
     }
+    found.into_iter().try_for_each(|it| listing.add(it))?;
     listing.out.flush()?;
     if !member.starts_at_bootstrap {
         log(Line::warn(
