@@ -271,7 +271,7 @@ bench: deps cloud agents sweep
 		$(if $(ETCDCTL),--etcdctl $(ETCDCTL))
 	$(RELEASE)/etcd-bench proxy --ours $(RELEASE)/etcd --server $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD))
 
-## sweep      the part of bench with 30 short workloads; SCALE=10 adds ten times the data; SCENARIO=pattern, ROUNDS=number,
+## sweep      the part of bench with many short workloads; SCALE=10 adds ten times the data; SCENARIO=pattern, ROUNDS=number,
 ##            CHART=file.svg
 sweep: deps
 	@packaging/deps load

@@ -401,7 +401,7 @@ fn requests_that_multiply_their_size_stay_within_the_pools() {
             .map(|it| Request::RequestTxn(nested(it.to_vec())));
         it.expect(
             "a range after every put",
-            "was applied",
+            "put the ranges together",
             Volley::new(TXN, 1, txn(states)),
         )
         .await;
@@ -423,6 +423,23 @@ fn requests_that_multiply_their_size_stay_within_the_pools() {
         .await;
         let huge = Volley::new(TXN, 1, txn(times(128, list(LARGE_VALUES)))).compressed();
         it.expect("8 GB to compress", "larger than max", huge).await;
+        let too_much = Volley::new(RANGE, 1, list(LARGE_VALUES)).compressed();
+        it.measure("64 MB to compress", async |member| {
+            let (response, _request) = too_much.send(&connect(member).await).await;
+            let head = response.await.unwrap().body_mut().data().await;
+            assert_eq!(head.unwrap().unwrap()[0], 0, "compressed");
+        })
+        .await;
+        let delete = |at: usize| {
+            Request::RequestDeleteRange(DeleteRangeRequest {
+                key: key(WRITTEN, 2 * at),
+                prev_kv: true,
+                ..Default::default()
+            })
+        };
+        let deletions = Volley::new(TXN, 1, nested((0..4096).map(delete)));
+        it.expect("many deletions with their values", "", deletions)
+            .await;
 
         let empty = Volley::of(TXN, 4, framed(&b"\x12\0".repeat(1_000_000)));
         it.expect("empty operations", "split it", empty.clone())

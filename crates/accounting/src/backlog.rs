@@ -77,17 +77,9 @@ impl Backlog {
         may_hold(connection.backlog_bytes(), free)
     }
 
-    /// The sums of which kept memory is a part.
-    pub(super) fn kept_sums<'a>(
-        &'a self,
-        connection: &'a Connection,
-        account: &'a Account,
-    ) -> [&'a AtomicU64; 3] {
-        [
-            &self.kept_bytes,
-            connection.kept_bytes(),
-            &account.backlog_bytes,
-        ]
+    /// The sums of which kept memory is a part. Headers are kept before the account is known.
+    pub(super) fn kept_sums<'a>(&'a self, connection: &'a Connection) -> [&'a AtomicU64; 2] {
+        [&self.kept_bytes, connection.kept_bytes()]
     }
 
     pub(super) fn may_keep(&self, connection: &Connection) -> bool {

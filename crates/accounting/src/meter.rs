@@ -93,7 +93,7 @@ impl Call {
 
     /// Changes what it keeps.
     pub(super) fn add_kept(&self, bytes: i64) {
-        let sums = (self.clients.backlog).kept_sums(&self.connection, self.account());
+        let sums = self.clients.backlog.kept_sums(&self.connection);
         for sum in sums.into_iter().chain([&self.kept_bytes]) {
             // The addition wraps, so a negative number subtracts.
             sum.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -272,6 +272,7 @@ impl IntoStatus for MvccError {
             MvccError::FutureRevision => future_revision(),
             MvccError::KeyNotFound => key_not_found(),
             MvccError::LeaseNotFound => lease_not_found(),
+            MvccError::TooManyStates => Status::resource_exhausted(self.to_string()),
             MvccError::Store(error) => store(&error),
             other => failed(&other),
         }

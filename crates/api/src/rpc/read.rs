@@ -467,8 +467,10 @@ impl Services {
         read.needs_up_to(about.revision);
         // An encoder takes far more memory than a short response, which the framing compresses
         // without a wait.
-        // One that is too large to send is refused by the framing.
+        // One that is too large to send is refused by the framing, and one that is too large to
+        // hold is sent uncompressed, as gRPC allows for each message.
         let rest = if is_compressed(context)
+            && begun.room.holds(&begun.response)
             && i32::try_from(about.bytes).is_ok()
             && !(begun.complete && about.bytes <= COMPRESSED_INLINE_MAX)
         {
@@ -531,10 +533,9 @@ impl Services {
             mut response,
             written,
             mut complete,
-            room,
+            ..
         } = begun;
         let header = self.header_at(response.about.revision);
-        let plan_bytes = response.memory();
         let mut plain = first(header).encode_to_vec();
         plain.extend(written);
         let mut encoder = Some(GzEncoder::new(Vec::new(), flate2::Compression::default()));
@@ -563,7 +564,6 @@ impl Services {
         let mut message = Vec::new();
         while let Some(piece) = pieces.next().await {
             message.extend(piece??);
-            room.check_compressed(plan_bytes + message.len() as u64)?;
         }
         Ok(message)
     }

@@ -45,12 +45,10 @@ impl Room {
         }
     }
 
-    /// The last attempt takes a response of any size, in the hope that it compresses well.
-    pub(super) fn check_compressed(self, bytes: u64) -> Result<(), Status> {
-        if self.response_bytes == u64::MAX && bytes > self.plan_bytes {
-            return Err(status::read_too_large(self.plan_bytes));
-        }
-        Ok(())
+    /// Whether the response fits as a whole, which compression needs. The last attempt takes one
+    /// that does not.
+    pub(super) fn holds(self, response: &PlannedResponse) -> bool {
+        self.response_bytes < u64::MAX || response.about.bytes as u64 <= self.plan_bytes
     }
 }
 
@@ -62,6 +60,7 @@ pub(super) struct ReadMemory<'a> {
     /// For a first attempt with [`Room::short`].
     short: Option<Reservation>,
     last_bytes: u64,
+    was_largest: bool,
 }
 
 impl<'a> ReadMemory<'a> {
@@ -77,6 +76,7 @@ impl<'a> ReadMemory<'a> {
             is_buffered,
             short,
             last_bytes: 0,
+            was_largest: false,
         }
     }
 
@@ -93,8 +93,8 @@ impl<'a> ReadMemory<'a> {
         let (expected, allowance) = estimate();
         let bytes_max =
             (self.services.node.clients().memory_budget_bytes()).saturating_add(allowance);
-        if self.last_bytes >= bytes_max {
-            return Err(status::read_too_large(bytes_max));
+        if self.was_largest {
+            return Err(status::read_too_large(self.last_bytes));
         }
         let bytes = expected
             .max(self.last_bytes.saturating_mul(GROWTH_FACTOR))
@@ -104,7 +104,8 @@ impl<'a> ReadMemory<'a> {
             .reserve_read(bytes, sizes.buffered_bytes_max())
             .await?;
         self.last_bytes = bytes.saturating_add(UNCOUNTED_PLAN_BYTES).min(bytes_max);
-        let is_limited = self.is_buffered && self.last_bytes < bytes_max;
+        self.was_largest = self.last_bytes == bytes_max;
+        let is_limited = self.is_buffered && !self.was_largest;
         let room = Room {
             plan_bytes: self.last_bytes,
             response_bytes: if is_limited {

@@ -242,7 +242,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
     /// else all flows.
     pub fn grant(&mut self, mut granted: impl FnMut(&mut T)) {
         let (mut blocked_holders, mut blocked_groups) = (HashSet::new(), HashSet::new());
-        let mut next = 0;
+        let (mut next, mut are_large_reads_blocked) = (0, false);
         while let Some((&turn, flow)) = self.turns.range(next..).next() {
             next = turn + 1;
             let holder = &flow.0;
@@ -253,12 +253,16 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
                 continue;
             };
             if flow.1 == Purpose::LargeRead {
-                // One can always run, whatever its size. They block nobody.
+                // One can always run, whatever its size. They block only each other.
                 let mut held = self.overflow.flows.keys();
-                if self.overflow.fits(flow, share.bytes) || held.all(|it| it.1 != flow.1) {
+                let fits = self.overflow.fits(flow, share.bytes) || held.all(|it| it.1 != flow.1);
+                if fits && !are_large_reads_blocked {
                     self.take(id, Stage::InOverflow)
                         .into_iter()
                         .for_each(&mut granted);
+                } else {
+                    are_large_reads_blocked |=
+                        share.ticks >= STARVED_TICKS && !self.overflow.flows.contains_key(flow);
                 }
             } else if self.pool.fits(flow, share.bytes) {
                 self.take(id, Stage::InBudget)
@@ -327,13 +331,19 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
             return false;
         }
         self.reclaim(reclaim);
-        let (before, are_slow_left) = (self.overflow.used, self.move_slow_calls());
+        let before = self.overflow.used;
+        let are_slow_left = self.is_budget_short() && self.move_slow_calls();
         self.grant(&mut granted);
         if are_slow_left {
             self.overdraw(&mut granted);
             self.grant(granted);
         }
         self.overflow.used > before
+    }
+
+    /// Whether a request waits for the budget. Large reads wait only for the overflow.
+    fn is_budget_short(&self) -> bool {
+        self.waiting.keys().any(|flow| flow.1 != Purpose::LargeRead)
     }
 
     /// Returns whether some have not fitted into the overflow.
@@ -384,14 +394,14 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         let retractable_bytes = self.live_bytes.min(live.map(|it| it.bytes).sum());
         let Pool { used, total, .. } = self.overflow;
         let is_overdrawn = retractable_bytes + used.min(total / 2) > total;
+        let is_budget_short = self.is_budget_short();
         for (id, share) in &self.shares {
             let (is_short, stall_ticks) = match share.stage {
                 Stage::Waiting => continue,
                 // The streams of a saturated connection take turns.
                 Stage::Live => (is_overdrawn, share.stall.idle_ticks),
-                Stage::InBudget | Stage::InOverflow => {
-                    (!self.waiting.is_empty(), share.stall.ticks)
-                }
+                Stage::InBudget => (is_budget_short, share.stall.ticks),
+                Stage::InOverflow => (!self.waiting.is_empty(), share.stall.ticks),
             };
             let holds = is_short && share.flow.1 == Purpose::Events && share.bytes > 0;
             if holds && (stall_ticks >= RETRACT_TICKS || share.ticks >= BUFFERED_TICKS_MAX) {
@@ -410,8 +420,11 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         let is_urgent =
             self.overflow.used > self.overflow.total || self.waiting.keys().any(is_starved);
         let waiting: HashSet<_> = self.waiting.keys().map(|(holder, _)| holder).collect();
+        let is_budget_short = self.is_budget_short();
         let holds = |share: &&mut Share<G, C, T>| {
-            share.flow.1 != Purpose::Events && share.stage != Stage::Waiting && share.bytes > 0
+            let is_wanted = share.stage == Stage::InOverflow
+                || is_budget_short && share.stage == Stage::InBudget;
+            share.flow.1 != Purpose::Events && is_wanted && share.bytes > 0
         };
         for share in self.shares.values_mut().filter(holds) {
             let ((holder, _), stall) = (&share.flow, &share.stall);

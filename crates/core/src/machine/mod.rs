@@ -517,6 +517,7 @@ fn deterministic<T>(result: Result<T, MvccError>) -> Result<Result<T, ApplyError
             | MvccError::NotReadOnly
             | MvccError::Unwanted
             | MvccError::TooLarge
+            | MvccError::TooManyStates
             | MvccError::Broken { .. }
             | MvccError::Store(_)),
         ) => return Err(Fatal::Storage(error)),

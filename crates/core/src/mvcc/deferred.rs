@@ -29,10 +29,9 @@ pub struct DeferredRead {
 }
 
 pub(super) enum PairSource {
-    /// A range, or the previous pairs of a deletion.
     Range(Box<(View, RangeRequest)>),
-    /// The previous pair of a put.
-    Previous(StoredPair),
+    /// The pairs that a put or a deletion has replaced.
+    Previous(Vec<StoredPair>),
     /// The write had too many states to keep this one, so it has no response.
     Lost,
 }
@@ -109,8 +108,12 @@ impl Deferred {
     pub fn memory(&self, is_buffered: bool) -> u64 {
         let memory = |read: &DeferredRead| match &read.source {
             PairSource::Range(range) => range.0.range_memory(&range.1, is_buffered),
-            PairSource::Previous(pair) if is_buffered => pair.record_bytes.into(),
-            PairSource::Previous(_) | PairSource::Lost => 0,
+            PairSource::Previous(pairs) => {
+                let records = pairs.iter().filter(|_| is_buffered);
+                size_of_val(&pairs[..]) as u64
+                    + records.map(|it| u64::from(it.record_bytes)).sum::<u64>()
+            }
+            PairSource::Lost => 0,
         };
         self.reads.iter().map(memory).sum()
     }
@@ -227,8 +230,8 @@ impl Planner<'_> {
                     let memory = plan.add_range(&reader, &range.1, field)?;
                     self.memory_left = self.memory_left.saturating_sub(memory);
                 }
-                PairSource::Previous(pair) => plan.add_pair(*pair, field, self.revision),
-                PairSource::Lost => return Err(MvccError::TooLarge),
+                PairSource::Previous(pairs) => plan.add_pairs(pairs, field, self.revision),
+                PairSource::Lost => return Err(MvccError::TooManyStates),
             }
         }
         self.position += 1;

@@ -115,6 +115,11 @@ pub enum MvccError {
     /// The read would hold more memory than its caller has allowed.
     #[error("the read needs too much memory: read in pages")]
     TooLarge,
+    /// A write has not kept the state that one of its ranges reads.
+    #[error(
+        "too many ranges of the transaction each follow a further change: put the ranges together, or split it"
+    )]
+    TooManyStates,
     /// A transaction with writes was passed to a view.
     #[error("the transaction contains writes: apply it through the log")]
     NotReadOnly,

@@ -246,15 +246,17 @@ impl Plan {
         Ok(memory)
     }
 
-    /// Appends a pair that a write has replaced at main revision `at`.
-    pub(super) fn add_pair(&mut self, pair: StoredPair, field: u32, at: i64) {
-        self.bytes += field_bytes(field, pair.record_bytes as usize);
+    /// Appends pairs that a write has replaced at main revision `at`.
+    pub(super) fn add_pairs(&mut self, pairs: &[StoredPair], field: u32, at: i64) {
+        let bytes = |pair: &StoredPair| field_bytes(field, pair.record_bytes as usize);
+        self.bytes += pairs.iter().map(bytes).sum::<usize>();
         self.push(Part {
             fields: Vec::new(),
-            pairs: vec![pair],
+            pairs: pairs.to_vec(),
             field,
             at,
-            batch_records: 1,
+            // The size of a piece limits them.
+            batch_records: usize::MAX,
         });
     }
 

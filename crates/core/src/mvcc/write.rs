@@ -157,7 +157,7 @@ impl WriteTxn<'_> {
             .map(|found| StoredPair::new(&found))
             .filter(|pair| !self.try_charge(bytes_work(pair.record_bytes.into())));
         if let Some(pair) = large {
-            self.defer(PairSource::Previous(pair));
+            self.defer(PairSource::Previous(vec![pair]));
         }
         self.position += 1;
         self.put_returning(request, request.prev_kv && large.is_none())
@@ -245,27 +245,24 @@ impl WriteTxn<'_> {
         self.done.ranges += u64::from(request.prev_kv);
         let range = KeyRange::new(&request.key, &request.range_end);
         let at = self.revision();
-        let (mut keys, mut revisions, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut keys, mut pairs, mut bytes) = (Vec::new(), Vec::new(), 0);
         let _ = self.mvcc.tree.walk(&range, at, 0, |found| {
             keys.push(found.key.to_vec());
             if request.prev_kv {
-                revisions.push(found.revision);
+                pairs.push(StoredPair::new(&found));
                 bytes += u64::from(found.record_bytes);
             }
             ControlFlow::<()>::Continue(())
         });
         let mut prev_kvs = Ok(Vec::new());
         if request.prev_kv
-            && self.try_charge(revisions.len() as u64 + bytes_work(bytes))
+            && self.try_charge(pairs.len() as u64 + bytes_work(bytes))
             && !self.is_cold(&range, at)
         {
+            let revisions = Vec::from_iter(pairs.iter().map(|pair| pair.revision()));
             prev_kvs = self.reader().records(&revisions, at);
         } else if request.prev_kv {
-            self.defer_range(RangeRequest {
-                key: request.key.clone(),
-                range_end: request.range_end.clone(),
-                ..RangeRequest::default()
-            });
+            self.defer(PairSource::Previous(pairs));
         }
         self.position += 1;
         let prev_kvs = self.for_response(prev_kvs)?;

@@ -153,7 +153,9 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
     meter.await_member();
     // Decompression and decoding can expand a request, so the excess is charged too.
     let bytes = match encoded.len() {
-        ..=UNCOUNTED_BYTES_MAX => 0,
+        // An item takes at least two bytes.
+        length if length <= 2 * UNCOUNTED_ITEMS_MAX => 0,
+        ..=UNCOUNTED_BYTES_MAX => decoded_bytes(method, &encoded)?,
         length => length + decoded_bytes(method, &encoded)?,
     };
     if bytes > announced {

@@ -176,8 +176,8 @@ families! {
     requests_rejected: Labelled<Counter> = Labelled::new(&["limit"], Counter::new), "etcd_server_admission_rejected_total", "Number of requests rejected because their client had reached a limit.";
     memory_budget: Gauge = Gauge::new(), "etcd_server_admission_memory_budget_bytes", "Memory budget for requests, responses and watch buffers.";
     memory_budget_used: Gauge = Gauge::new(), "etcd_server_admission_memory_used_bytes", "Reserved part of the memory budget.";
-    memory_backlog: Gauge = Gauge::new(), "etcd_server_admission_memory_backlog_bytes", "Memory of requests that have arrived and wait for admission or for the memory budget.";
-    memory_overflow: Gauge = Gauge::new(), "etcd_server_admission_memory_overflow_bytes", "Memory of slow calls that has been moved out of the budget to make room for others.";
+    memory_backlog: Gauge = Gauge::new(), "etcd_server_admission_memory_backlog_bytes", "Memory of watchers, and of requests that have arrived and wait for admission or for the memory budget.";
+    memory_overflow: Gauge = Gauge::new(), "etcd_server_admission_memory_overflow_bytes", "Memory of large reads, and that of slow calls that has been moved out of the budget to make room for others.";
     memory_exhausted: Gauge = Gauge::new(), "etcd_server_admission_memory_exhausted_timestamp_seconds", "When a call last waited a second for the memory budget, or memory overflowed or was reclaimed; 0 if never.";
     memory_reclaimed: Labelled<Counter> = Labelled::new(&["action"], Counter::new), "etcd_server_admission_memory_reclaimed_total", "Number of times that memory was taken back from a stalled client.";
     auto_compaction: Gauge = Gauge::new(), "etcd_server_auto_compaction_enabled", "Whether this member compacts the history automatically while it leads.";

@@ -394,3 +394,26 @@ fn large_reads_share_the_overflow_and_block_nobody() {
     budget.grant(|_| {});
     assert_eq!((budget.used(), budget.overflow()), (0, 5000));
 }
+
+#[test]
+fn a_starved_large_read_is_not_overtaken_and_costs_the_budget_nothing() {
+    let mut budget = Budget::new(Ceiling::of_budget(800));
+    let first = budget.request(holder(0), Purpose::LargeRead, 200, false);
+    budget.request(holder(2), Purpose::Response, 50, true);
+    budget.request(holder(3), Purpose::Events, 50, true);
+    budget.grant(|_| {});
+    let huge = budget.request(holder(1), Purpose::LargeRead, 5000, false);
+    for _ in 0..=STALL_TICKS_MAX {
+        let progress = |is_stalled: &mut bool| Progress {
+            awaits_client: *is_stalled,
+            ..Progress::default()
+        };
+        budget.tick(progress, |_| {}, |_, how| panic!("{how:?}"));
+    }
+    budget.request(holder(NEIGHBOURS), Purpose::LargeRead, 200, false);
+    budget.grant(|_| {});
+    assert_eq!((budget.used(), budget.overflow()), (100, 200));
+    budget.release(first);
+    budget.grant(|_| {});
+    assert!(!budget.owner(huge).unwrap().1);
+}
