@@ -184,8 +184,8 @@ pub trait DiskFile: Debug + Send + Sync {
         let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
         self.write_at(&parts.concat(), offset)
     }
-    /// Has the effect of writing zeros, space included, but only changes the file system's metadata.
-    /// Returns `false`, having done nothing, if the file system cannot do that.
+    /// Has the effect of writing zeros, space included, but only changes metadata.
+    /// Returns `false` if the file system cannot do that, and the caller has to write them.
     fn zero_range(&self, _offset: u64, _bytes: usize) -> io::Result<bool> {
         Ok(false)
     }

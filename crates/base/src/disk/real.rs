@@ -237,7 +237,13 @@ impl DiskFile for RealFile {
 
     fn zero_range(&self, offset: u64, bytes: usize) -> io::Result<bool> {
         let zero = FallocateFlags::FALLOC_FL_ZERO_RANGE;
-        reserve(&self.file, zero, offset, bytes as u64)
+        // Splitting an extent can need space on a full disk, where overwriting it does not.
+        reserve(&self.file, zero, offset, bytes as u64).or_else(|error| {
+            match error.raw_os_error().map(Errno::from_raw) {
+                Some(Errno::ENOSPC | Errno::EDQUOT | Errno::EINVAL | Errno::EPERM) => Ok(false),
+                _ => Err(error),
+            }
+        })
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {

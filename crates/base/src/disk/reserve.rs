@@ -284,7 +284,7 @@ impl DiskFile for ReserveFile {
     }
 
     fn zero_range(&self, offset: u64, bytes: usize) -> io::Result<bool> {
-        self.retry(|| self.file.zero_range(offset, bytes))
+        self.file.zero_range(offset, bytes)
     }
 
     fn prepare(&self, offset: u64, bytes: usize) -> io::Result<bool> {
