@@ -165,7 +165,10 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
         assert_fails(it.restore(&[], arguments), "which is missing");
     }
     let listed = etcdutl(&[], &["backup", "list", &from]).unwrap();
-    assert_eq!(listed.matches("every moment").count(), 1, "{listed}");
+    // A new key does not split the period, but a put that is slow to commit does.
+    let periods = 1..=1 + listed.matches("by revision only").count();
+    let found = listed.matches("every moment").count();
+    assert!(periods.contains(&found), "{listed}");
     assert_eq!(listed.matches("with archive key").count(), 2, "{listed}");
     let changes = etcdutl(&keys(""), &["log", &from, "--key=", "--prefix"]).unwrap();
     assert_eq!(changes.lines().count(), 3, "{changes}");
