@@ -223,8 +223,7 @@ impl Services {
         let caller = self.caller(context).await?;
         let mut memory = None;
         if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX
-            && let Some(short) =
-                self.begin(request, &caller, true, Room::short(self.sizes), &|| true)?
+            && let Some(short) = self.begin(request, &caller, true, Room::INLINE, &|| true)?
         {
             let bytes_max = if is_compressed(context) {
                 COMPRESSED_INLINE_MAX

@@ -26,8 +26,14 @@ pub(super) struct Room {
 }
 
 impl Room {
+    /// For a plan on a connection's thread, which then looks at the size of the response itself.
+    pub(super) const INLINE: Self = Self {
+        plan_bytes: UNCOUNTED_PLAN_BYTES,
+        response_bytes: u64::MAX,
+    };
+
     /// For a read without a reservation for its plan.
-    pub(super) fn short(sizes: ResponseSizes) -> Self {
+    fn short(sizes: ResponseSizes) -> Self {
         Self {
             plan_bytes: UNCOUNTED_PLAN_BYTES,
             response_bytes: sizes.inline_bytes_max as u64,

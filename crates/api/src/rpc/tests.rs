@@ -758,23 +758,26 @@ fn a_long_response_is_built_incrementally_and_survives_compaction() {
 
 #[test]
 fn a_large_record_in_memory_is_sent_without_a_copy() {
-    run(async |world| {
-        world.write("large", &"7".repeat(60_000)).await;
-        let node = &world.running.as_ref().unwrap().handle;
-        let revision = etcd_base::types::Revision::new(node.view().mvcc.revision(), 0);
-        let record = node.values().remembered(revision).unwrap();
-        let request = asked("/etcdserverpb.KV/Range", &prefix("l", "m"));
-        let mut body = world.send(request).await.into_body();
-        let (mut message, mut is_shared) = (BytesMut::new(), false);
-        while let Ok(piece) = body.frame().await.unwrap().unwrap().into_data() {
-            is_shared |= piece.as_ptr() == record.as_ptr();
-            message.extend_from_slice(&piece);
-        }
-        let response = RangeResponse::decode(unframed(&mut message).remove(0)).unwrap();
-        assert!(is_shared && message.is_empty());
-        assert_eq!((response.count, response.kvs.len()), (1, 1));
-        assert_eq!(response.kvs[0].fields().value, "7".repeat(60_000));
-    });
+    run_with(
+        |it| it.request_bytes_max = 100_000,
+        async |world| {
+            world.write("large", &"7".repeat(60_000)).await;
+            let node = &world.running.as_ref().unwrap().handle;
+            let revision = etcd_base::types::Revision::new(node.view().mvcc.revision(), 0);
+            let record = node.values().remembered(revision).unwrap();
+            let request = asked("/etcdserverpb.KV/Range", &prefix("l", "m"));
+            let mut body = world.send(request).await.into_body();
+            let (mut message, mut is_shared) = (BytesMut::new(), false);
+            while let Ok(piece) = body.frame().await.unwrap().unwrap().into_data() {
+                is_shared |= piece.as_ptr() == record.as_ptr();
+                message.extend_from_slice(&piece);
+            }
+            let response = RangeResponse::decode(unframed(&mut message).remove(0)).unwrap();
+            assert!(is_shared && message.is_empty());
+            assert_eq!((response.count, response.kvs.len()), (1, 1));
+            assert_eq!(response.kvs[0].fields().value, "7".repeat(60_000));
+        },
+    );
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl<'a> Transaction<'a> {
             append_run(&mut self.txn.open_table(ROWS)?, batch.rows())?;
             let (mut table, mut records) = (self.txn.open_table(RECORDS)?, batch.records());
             while let Some((key, first)) = records.next() {
-                // A run writes the last leaf again, which may be a large one. An insertion does not.
+                // Unlike an insertion, a run writes the last leaf again, which may be large.
                 table.insert(&key, first)?;
                 let mut bytes = first.len();
                 let run = std::iter::from_fn(|| {

@@ -123,8 +123,8 @@ impl Frozen {
         }
     }
 
-    /// Calls `row` with the rows of a bucket from key `from` on, for a few milliseconds. Returns the
-    /// key at which to continue, or `None` at the end of the bucket.
+    /// Calls `row` with the rows of a bucket from key `from` on, for a few milliseconds. Returns
+    /// the key at which to continue, or `None` at the end of the bucket.
     fn rows_from(
         &self,
         bucket: &str,
@@ -291,7 +291,7 @@ impl Cursor {
         frozen.buckets().get(self.bucket).copied()
     }
 
-    /// Moves to the key at which a step has stopped. Returns whether it has ended the bucket instead.
+    /// Moves to the key at which a step has stopped. Returns whether its bucket has ended.
     fn advance(&mut self, next: Option<Vec<u8>>) -> bool {
         let has_ended = next.is_none();
         self.bucket += usize::from(has_ended);

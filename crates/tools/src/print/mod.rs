@@ -142,7 +142,7 @@ impl Display {
     pub(crate) fn show(&self, response: &impl Printable) -> Result<(), Failure> {
         let mut out = TextOutput::lock();
         let printed = match self.format {
-            // `--print-value-only` asks for the bytes, and scripts get them through `docker exec -t`.
+            // `--print-value-only` asks for the bytes, also behind `docker exec -t`.
             Format::Simple if response.is_styled() || self.value_only => {
                 response.simple(out.unescaped(), self)
             }
