@@ -15,7 +15,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let from = PathBuf::from("console").join(folder);
         println!("cargo::rerun-if-changed={}", from.display());
         let mut names: Vec<_> = std::fs::read_dir(&from)?.collect::<Result<_, _>>()?;
-        names.retain(|entry| entry.path().is_file());
+        // Declarations of types are only for the type checker.
+        let is_served = |path: PathBuf| path.is_file() && path.extension() != Some("ts".as_ref());
+        names.retain(|entry| is_served(entry.path()));
         names.sort_by_key(std::fs::DirEntry::file_name);
         for entry in names {
             let path = format!("{folder}{}", entry.file_name().to_string_lossy());

@@ -1,6 +1,7 @@
 //! A headless browser, driven through its DevTools protocol.
 
 use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -23,6 +24,35 @@ const START: &str = "exec chromium --headless --remote-debugging-pipe --no-first
     'MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
     \"$@\" about:blank 3<&0 4>&1 0</dev/null 1>&2";
 
+/// Lets a test count a page's requests to the JSON API, and disturb them by their last name.
+const NETWORK: &str = "{
+    const network = window.network = { sent: {}, faults: {} }, real = fetch;
+    window.fetch = async (url, options) => {
+        const name = url.split('/').at(-1), fault = network.faults[name];
+        network.sent[name] = (network.sent[name] ?? 0) + 1;
+        network.token = options?.headers?.authorization ?? network.token;
+        if (fault === 'refuse') return Response.json({ code: 8, message: 'etcdserver: too many requests' }, { status: 429 });
+        if (fault === 'lose the request') throw new TypeError('Failed to fetch');
+        const response = await real(url, options);
+        if (fault === 'lose the response') throw new TypeError('Failed to fetch');
+        while (network.faults[name] === 'delay') await new Promise(resume => setTimeout(resume, 20));
+        return response;
+    };
+}";
+
+/// A program that `make test` installs. Without it, reports the test as skipped.
+pub fn tool(package: &str, program: &str) -> Option<PathBuf> {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent()?;
+    let path = target.join(format!("tools/{package}/bin/{program}"));
+    if !path.exists() {
+        skip(
+            &format!("the web console with {program}"),
+            "install micromamba",
+        );
+    }
+    path.exists().then_some(path)
+}
+
 pub struct Browser {
     process: Child,
     commands: ChildStdin,
@@ -31,19 +61,27 @@ pub struct Browser {
     last_id: u64,
     /// Errors of scripts, and what the page's policy has blocked.
     mistakes: Vec<String>,
+    /// Whether the user agrees when the page asks, and how often it has.
+    pub accepts: bool,
+    questions: usize,
     _profile: tempfile::TempDir,
 }
 
 impl Browser {
     /// Without Chromium, reports the test as skipped and returns `None`.
     pub fn start() -> Option<Self> {
+        Self::start_with(|_| {})
+    }
+
+    /// `prepare` fills the directory that is its home and its profile.
+    pub fn start_with(prepare: impl Fn(&Path)) -> Option<Self> {
         if Command::new("chromium").arg("--version").output().is_err() {
             skip("the web console", "apt-get install chromium");
             return None;
         }
         // On a busy machine, it sometimes ends before it has begun.
         let launched = (0..STARTS_MAX).find_map(|_| {
-            let mut browser = Self::launch();
+            let mut browser = Self::launch(&prepare);
             let response = browser.ask("Browser.getVersion", &json!({}));
             response.is_some().then_some(browser)
         });
@@ -54,14 +92,26 @@ impl Browser {
         for domain in ["Page.enable", "Runtime.enable", "Log.enable"] {
             browser.call(domain, json!({}));
         }
+        browser.call(
+            "Page.addScriptToEvaluateOnNewDocument",
+            json!({ "source": NETWORK }),
+        );
+        // The members of a test have certificates of an authority that no browser knows.
+        browser.call(
+            "Security.setIgnoreCertificateErrors",
+            json!({ "ignore": true }),
+        );
         browser.looks(1280, 900, "light");
         Some(browser)
     }
 
-    fn launch() -> Self {
+    fn launch(prepare: impl Fn(&Path)) -> Self {
         let profile = tempfile::tempdir().expect("temporary directory");
+        prepare(profile.path());
         let mut command = Command::new("sh");
-        command.args(["-c", START, "sh"]);
+        command
+            .args(["-c", START, "sh"])
+            .env("HOME", profile.path());
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         if nix::unistd::geteuid().is_root() {
             // It does not run as root with one.
@@ -88,6 +138,8 @@ impl Browser {
             page: Value::Null,
             last_id: 0,
             mistakes: Vec::new(),
+            accepts: false,
+            questions: 0,
             _profile: profile,
         }
     }
@@ -103,19 +155,31 @@ impl Browser {
         response["result"].take()
     }
 
-    /// `None`: the browser has ended.
-    fn ask(&mut self, method: &str, parameters: &Value) -> Option<Value> {
+    /// Returns the ID of the command; `None` if the browser has ended.
+    fn send(&mut self, method: &str, parameters: &Value) -> Option<u64> {
         self.last_id += 1;
         let mut command = json!({ "id": self.last_id, "method": method, "params": parameters });
         if !self.page.is_null() {
             command["sessionId"] = self.page.clone();
         }
         let sent = self.commands.write_all(format!("{command}\0").as_bytes());
-        sent.ok()?;
+        sent.ok().map(|()| self.last_id)
+    }
+
+    /// `None`: the browser has ended.
+    fn ask(&mut self, method: &str, parameters: &Value) -> Option<Value> {
+        let id = self.send(method, parameters)?;
         loop {
             let message = self.messages.recv_timeout(TIMEOUT).ok()?;
-            if message["id"] == self.last_id {
+            if message["id"] == id {
                 return Some(message);
+            }
+            if message["method"] == "Page.javascriptDialogOpening" {
+                self.questions += 1;
+                self.send(
+                    "Page.handleJavaScriptDialog",
+                    &json!({ "accept": self.accepts }),
+                )?;
             }
             self.note(&message["method"], &message["params"]);
         }
@@ -184,10 +248,38 @@ impl Browser {
         ));
     }
 
+    /// Checks that the page does not show a text once it has drawn what it has received.
+    pub fn never_shows(&mut self, text: &str) {
+        let shown =
+            "new Promise(resume => setTimeout(resume, 300)).then(() => document.body.innerText)";
+        let shown = self.evaluate(shown);
+        assert!(!shown.as_str().expect("text").contains(text), "{shown}");
+    }
+
+    /// Waits until the page has asked exactly this many questions so far.
+    pub fn await_questions(&mut self, count: usize) {
+        let began = Instant::now();
+        while self.questions < count && began.elapsed() < TIMEOUT {
+            std::thread::sleep(PAUSE);
+            self.evaluate("1");
+        }
+        assert_eq!(self.questions, count);
+    }
+
+    /// Applies a fault of [`NETWORK`] to the requests with this name; an empty one ends it.
+    pub fn disturb(&mut self, name: &str, fault: &str) {
+        self.evaluate(&format!("network.faults.{name} = '{fault}'"));
+    }
+
+    pub fn requests(&mut self, name: &str) -> u64 {
+        let count = self.evaluate(&format!("network.sent.{name}"));
+        count.as_u64().unwrap_or(0)
+    }
+
     /// Clicks on what has this text, once it is there.
     pub fn click(&mut self, text: &str) {
         let found = format!(
-            "[...document.querySelectorAll('a, button, summary, [role=treeitem]')]\
+            "[...document.querySelectorAll('a, button, [role=treeitem]')]\
              .find(it => !it.disabled && it.innerText.trim().startsWith({}))",
             json!(text)
         );
@@ -200,7 +292,22 @@ impl Browser {
         let field = format!("document.querySelector({})", json!(selector));
         self.until(&field);
         self.evaluate(&format!("{field}.focus(); {field}.select()"));
+        self.type_text(text);
+    }
+
+    /// Replaces the selection.
+    pub fn type_text(&mut self, text: &str) {
         self.call("Input.insertText", json!({ "text": text }));
+    }
+
+    pub fn press_enter(&mut self, with_control: bool) {
+        for kind in ["keyDown", "keyUp"] {
+            let key = json!({
+                "type": kind, "key": "Enter", "windowsVirtualKeyCode": 13,
+                "text": if with_control { "" } else { "\r" }, "modifiers": if with_control { 2 } else { 0 },
+            });
+            self.call("Input.dispatchKeyEvent", key);
+        }
     }
 
     /// Saves a screenshot of the page if the variable `PICTURES` names a directory.
@@ -212,7 +319,7 @@ impl Browser {
         std::thread::sleep(Duration::from_millis(700));
         let picture = self.call("Page.captureScreenshot", json!({ "format": "png" }));
         let picture = STANDARD.decode(picture["data"].as_str().unwrap_or_default());
-        let file = std::path::Path::new(&directory).join(format!("{name}.png"));
+        let file = Path::new(&directory).join(format!("{name}.png"));
         std::fs::write(file, picture.expect("base64")).expect("picture");
     }
 

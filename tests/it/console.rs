@@ -1,19 +1,22 @@
 //! The console in a real browser.
 
+mod currency;
+mod editing;
+mod logins;
+
 use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use etcd_harness::{Member, free_port, until};
-use etcd_platform::tls::{Client, ClientOptions};
+use etcd_harness::{Member, until};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::browser::Browser;
 use crate::http;
 
+const JSON_LINE: &str = r#"{"a":1,"b":2}"#;
 const MARKUP: &str = "/config/shop/<img src=x onerror=document.title='bad'>";
 
 /// A function from the text of a button to its computed style.
@@ -44,6 +47,31 @@ fn put(member: &Member, key: &[u8], value: &[u8]) {
     );
     let (head, body) = http::exchange(&member.endpoint, &request);
     assert_eq!(head[0], "HTTP/1.1 200 OK", "{body}");
+}
+
+fn stored(member: &Member, key: &str) -> String {
+    let mut value = member.ctl_ok(&["get", "--print-value-only", key]);
+    value.pop();
+    value
+}
+
+/// Returns the ID of a new lease.
+fn grant(member: &Member) -> String {
+    let granted = member.ctl_ok(&["lease", "grant", "600"]);
+    granted.split(' ').nth(1).expect("ID").to_owned()
+}
+
+/// Opens a page in a new browser.
+fn visit(member: &Member, page: &str) -> Option<Browser> {
+    let mut browser = Browser::start()?;
+    browser.open(&format!("http://{}/console/#{page}", member.endpoint));
+    Some(browser)
+}
+
+fn log_in(browser: &mut Browser, name: &str, password: &str) {
+    browser.fill("[name=name]", name);
+    browser.fill("[name=password]", password);
+    browser.click("Log in");
 }
 
 fn fill(member: &Member) {
@@ -206,25 +234,13 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.pictures("clients");
     browser.click("Leases");
     browser.shows("No leases.");
-    let lease = member.ctl_ok(&["lease", "grant", "600"]);
-    let lease = lease.split(' ').nth(1).expect("id");
+    let lease = &*grant(&member);
     member.ctl_ok(&["put", "--lease", lease, "/service/orders/leader", "a"]);
     browser.click("Users");
     browser.shows("Authentication is disabled");
     browser.click("Leases");
     browser.click("/service/orders/leader");
     browser.shows(lease);
-    browser.picture("leases");
-    // An edit keeps the byte order mark and the line endings.
-    put(&member, b"windows", "\u{feff}a\r\nunix\nmac\rb".as_bytes());
-    browser.evaluate("location.hash = '#keys/windows'");
-    browser.click("Edit");
-    browser.until("document.activeElement === document.querySelector('textarea')");
-    browser.evaluate("{ const field = document.activeElement; field.value += 'c'; field.dispatchEvent(new Event('input')) }");
-    browser.click("Save");
-    browser.shows("Written at revision");
-    let written = member.ctl_ok(&["get", "--print-value-only", "windows"]);
-    assert_eq!(written, "\u{feff}a\r\nunix\nmac\rbc\n");
     // The command to copy has no word that a shell would run.
     put(
         &member,
@@ -271,12 +287,13 @@ fn a_visitor_finds_reads_and_changes_keys() {
                 }
                 return response;
             };
-            const { revision } = await api.putKey('brief', 'a', 0);
+            const revision = await api.change('brief', 'a', api.ABSENT);
             window.fetch = real;
             return deletion.header.revision - revision;
         })",
     );
     assert_eq!(revisions_later, 1);
+    browser.accepts = true;
     browser.evaluate("location.hash = '#keys/%'");
     browser.shows("The cluster has a single member");
     // A page that is opened in a background tab loads, too.
@@ -310,11 +327,6 @@ fn a_visitor_sees_what_the_user_may_see() {
     }
     let Some(mut browser) = Browser::start() else {
         return;
-    };
-    let log_in = |browser: &mut Browser, name: &str, password: &str| {
-        browser.fill("[name=name]", name);
-        browser.fill("[name=password]", password);
-        browser.click("Log in");
     };
     browser.open(&format!("http://{}/console/#keys", member.endpoint));
     browser.shows("Log in to etcd on default");
@@ -388,6 +400,9 @@ fn write_certificates(directory: &Path) {
     let write =
         |name: &str, text: String| std::fs::write(directory.join(name), text).expect("file");
     let mut params = CertificateParams::default();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().expect("key");
     write(
@@ -396,99 +411,13 @@ fn write_certificates(directory: &Path) {
     );
     let authority = Issuer::new(params, key);
     for name in ["server", "alice"] {
-        let mut params = CertificateParams::new(vec!["localhost".to_owned()]).expect("name");
+        let mut params = CertificateParams::new(vec!["etcd.test".to_owned()]).expect("name");
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("key");
         let certificate = params.signed_by(&key, &authority).expect("certificate");
         write(&format!("{name}.crt"), certificate.pem());
         write(&format!("{name}.key"), key.serialize_pem());
     }
-}
-
-/// Forwards connections to `port` over TLS. Headless Chromium selects a client certificate only by
-/// a system-wide policy.
-async fn tunnel(listener: TcpListener, client: std::sync::Arc<Client>, port: u16) {
-    while let Ok((mut browser, _)) = listener.accept().await {
-        let stream = TcpStream::connect(("127.0.0.1", port))
-            .await
-            .expect("connect");
-        let Ok(mut server) = client.connect("localhost", stream, "http/1.1").await else {
-            panic!("the TLS handshake failed");
-        };
-        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut browser, &mut server).await });
-    }
-}
-
-#[test]
-fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
-    let directory = tempfile::tempdir().expect("directory");
-    write_certificates(directory.path());
-    let file = |name: &str| directory.path().join(name);
-    let (plain, secure) = (free_port(), free_port());
-    let flags = [
-        format!("--listen-client-urls=http://127.0.0.1:{plain},https://127.0.0.1:{secure}"),
-        format!("--cert-file={}", file("server.crt").display()),
-        format!("--key-file={}", file("server.key").display()),
-        format!("--trusted-ca-file={}", file("ca.crt").display()),
-        "--client-cert-auth=true".to_owned(),
-        "--browser-cert-cn=alice".to_owned(),
-    ];
-    let mut member = Member::start(&flags.each_ref().map(String::as_str));
-    member.endpoint = format!("127.0.0.1:{plain}");
-    for command in [
-        "user add root:secret",
-        "user grant-role root root",
-        "user add alice --no-password",
-        "role add reader",
-        "role grant-permission reader read diary",
-        "user grant-role alice reader",
-        "put diary a",
-        "auth enable",
-    ] {
-        member.ctl(command).expect_success();
-    }
-    let Some(mut browser) = Browser::start() else {
-        return;
-    };
-    let client = Client::load(ClientOptions {
-        trusted_ca_file: Some(file("ca.crt")),
-        certificate: Some((file("alice.crt"), file("alice.key"))),
-        ..ClientOptions::default()
-    });
-    let runtime = tokio::runtime::Runtime::new().expect("runtime");
-    let listener = runtime
-        .block_on(TcpListener::bind("127.0.0.1:0"))
-        .expect("port");
-    let address = listener.local_addr().expect("address");
-    runtime.spawn(tunnel(listener, client.expect("client"), secure));
-
-    browser.open(&format!("http://{address}/console/#users"));
-    browser.shows("alice (client certificate)");
-    browser.until("!document.body.innerText.includes('Log out')");
-    browser.shows("Permission denied for user alice.");
-    browser.pictures("certificate");
-    browser.click("Switch user");
-    browser.click("Cancel");
-    browser.until("!document.querySelector('.login')");
-    // The keys of the previous user are not shown while those of the next are loading.
-    browser.click("Keys");
-    browser.shows("diary");
-    browser.evaluate(
-        "const real = fetch;
-        window.fetch = (url, options) => url.endsWith('/level') ? new Promise(() => {}) : real(url, options);
-        null",
-    );
-    browser.click("Switch user");
-    browser.fill("[name=name]", "root");
-    browser.fill("[name=password]", "secret");
-    browser.click("Log in");
-    browser.shows("root (password)");
-    browser.until("document.querySelector('.tree')?.textContent === 'Loading …'");
-    browser.click("Users");
-    browser.shows("Check permissions");
-    browser.click("Log out");
-    browser.shows("alice (client certificate)");
-    browser.finish();
 }
 
 #[test]

@@ -315,6 +315,10 @@ impl World {
 
     fn enable_authentication(&mut self) {
         self.post("auth/enable", "{}");
+        self.log_in();
+    }
+
+    fn log_in(&mut self) {
         for name in ["root", "permitted", "stranger"] {
             let login = self.post(
                 "auth/authenticate",
@@ -542,6 +546,9 @@ impl World {
                 }
                 if probe.route.ends_with("/AuthDisable") && outcome == Outcome::Admitted {
                     self.enable_authentication();
+                }
+                if probe.route.ends_with("/Logout") && outcome == Outcome::Admitted {
+                    self.log_in();
                 }
             }
         }

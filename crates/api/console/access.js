@@ -1,10 +1,11 @@
-// Who may do what, and which keys will delete themselves.
+// Who may do what.
 import { html, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
-import { Bar, Choice, Copy, Icon, KeyLink, count, plural, show, shown, span, toBytes, useAnswer } from './ui.js';
+import { INTERVAL, show, useAnswer } from './requests.js';
+import { Copy, Icon, shown, toBytes } from './ui.js';
 
 export function Users({ session }) {
-    const answer = useAnswer(api.access, []);
+    const answer = useAnswer(api.access, [], 6 * INTERVAL);
     if (session?.authentication === false) {
         return html`<section class="open"><h1><${Icon} of="warning" />Authentication is disabled</h1>
             <p>Anyone who can reach this port can read and write every key. To enable authentication:</p>
@@ -38,37 +39,12 @@ function Range({ grant: { key: from, end } }) {
 /** The question behind most visits, answered while one types. */
 function Explain({ users }) {
     const [name, who] = useState(users[0]?.name), [key, what] = useState('');
-    const answer = useAnswer(async () => key && api.explain(name, toBytes(key)), [name, key]);
+    const answer = useAnswer(async () => key && api.explain(name, toBytes(key)), [name, key], INTERVAL);
     const line = (right, role) => html`<p><${Icon} of=${role ? 'ok' : 'no'} /><b>${role ? 'can' : 'cannot'} ${right}</b> this key${role && ` (role ${role})`}</p>`;
     return html`<section class="explain"><h1>Check permissions</h1><p class="ask">
             <label>User <select onChange=${event => who(event.target.value)}>${users.map(user => html`
                 <option value=${user.name} selected=${user.name === name}>${user.name}</option>`)}</select></label>
-            <label>Key <input value=${key} spellcheck="false" onInput=${event => what(event.target.value)} /></label></p>
-        <div role="status">${show(answer.error ? { ...answer, data: undefined } : answer, answer => answer ? html`${line('read', answer.read)}${line('write', answer.write)}`
+            <label>Key <input value=${key} onInput=${event => what(event.target.value)} /></label></p>
+        <div role="status">${show(answer, answer => answer ? html`${line('read', answer.read)}${line('write', answer.write)}`
             : html`<p class="quiet">Enter a key to see whether the user can read and write it, and through which role.</p>`)}</div></section>`;
-}
-
-export function Leases() {
-    const [sort, by] = useState('left'), [parts, more] = useState([0]), choose = value => { by(value); more([0]); };
-    return html`<section class="leases"><h1>Leases</h1><p class="quiet">When a lease expires without being renewed, its keys are deleted.</p>
-        <p class="tools"><${Choice} label="Sort by" options=${{ left: 'Expires first', keys: 'Most keys' }} value=${sort} choose=${choose} /></p>
-        ${parts.map(next => html`<${Part} key=${sort + next} sort=${sort} next=${next}
-            more=${next === parts.at(-1) && (next => more([...parts, next]))} />`)}</section>`;
-}
-
-/** What all these keys begin with, up to a slash: it says more than the number of a lease. */
-const common = keys => keys.reduce((start, key) => {
-    while (!key.startsWith(start)) start = start.slice(0, start.slice(0, -1).lastIndexOf('/') + 1);
-    return start;
-});
-
-function Part({ sort, next, more }) {
-    const answer = useAnswer(() => api.leases(sort, next), []);
-    return show(answer, ({ rows, total, next }) => total ? html`${rows.map(({ id, keys, first, left, ttl }) => html`<details>
-            <summary><span class="name">${first.length ? shown(common(first)) || 'various keys' : 'no keys'}</span><span>${plural(keys, 'key')}</span>
-                <span><${Bar} parts=${[['live', left / ttl]]} label="remaining TTL" /> ${span(left)} left of ${span(ttl)}</span></summary>
-            <ul>${first.map(key => html`<li><${KeyLink} name=${key} /></li>`)}</ul>
-            <p class="quiet">${keys > first.length && `and ${count(keys - first.length)} more. `}Lease <${Copy} text=${id} /></p></details>`)}
-        ${more && next && html`<p><button onClick=${() => more(next)}>Show more of ${count(total)}</button></p>`}`
-        : html`<p class="quiet">No leases.</p>`);
 }

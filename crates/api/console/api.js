@@ -1,73 +1,19 @@
-// All that the pages know of the server. Every function is a request or two to its JSON API.
+// All that the pages know of the server. Every function is a request or two to its JSON API, through server.js.
 //
 // Conventions. A key or value is a string with one character per byte, as atob() gives it, because keys may be any bytes.
 // Times are milliseconds since 1970, or null where the server no longer knows. Sizes are bytes. What can be long comes in
 // parts: `next` is what to pass for the next part, null at the end.
 
-/** What every function throws. code: unreachable, login, denied, conflict (`now` is the key as it is) or failed.
- *  message: one sentence. fix: what to do about it, with `commands`, or empty. */
-export class Problem extends Error {
-    constructor(code, text, fix, now) { super(text); Object.assign(this, { code, fix, now }); }
-}
+import { Problem, ask, download } from './server.js';
 
-const PATIENCE = 15000, PAUSE = 2000;       // How long to wait for an answer, and before the next attempt, in ms.
-let token = null, here = {};                // The token stays in this module: never in a URL, a cookie or the browser's storage.
 let clockOffset = 0;                        // How far the server's clock is ahead of the browser's, in ms.
 const OFFSET_NOISE = 3000;                  // The server caches overviews, so smaller differences mean nothing.
 
 /** The current time on the server's clock, which all times in its answers refer to. */
 export const serverTime = () => Date.now() + clockOffset;
 
-const send = (path, question, signal) => fetch(`/v3/${path}`, {
-    method: 'POST', body: JSON.stringify(question), headers: token ? { authorization: token } : {}, signal });
-
-async function ask(path, question = {}) {
-    let answer, content;
-    try {
-        answer = await send(path, question, AbortSignal.timeout(PATIENCE));
-        // The rejections of a client certificate and of an origin are plain text.
-        const isPlain = [400, 401, 403].includes(answer.status) && answer.headers.get('content-type')?.startsWith('text/plain');
-        content = isPlain ? { isPlain, advice: (await answer.text()).split('\n')[1] } : await answer.json();
-    } catch {
-        const name = here.member || 'This member';
-        throw new Problem('unreachable', `${name} is unreachable.`,
-            `On ${here.member || 'its host'}, run \`systemctl status etcd\`. The other members also serve this console.`);
-    }
-    if (answer.ok) return content;
-    if (content.isPlain && answer.status === 401) throw new Problem('login', 'Log in first.');
-    if (content.isPlain && answer.status === 403) {
-        const origin = `${location.protocol}//${location.hostname}:${location.port || (location.protocol === 'https:' ? 443 : 80)}`;
-        throw new Problem('denied', 'The member does not know this address as its own.', `Add \`${origin}\` to \`ETCD_CORS\`, and restart the member.`);
-    }
-    if (content.advice) throw new Problem('denied', 'This client certificate is not accepted for the console.', content.advice);
-    const text = (content.message || answer.statusText).replace('etcdserver: ', '');
-    if (/user name is empty|invalid auth token|auth store is old/.test(text)) throw new Problem('login', 'Log in first.');
-    if (/authentication failed/.test(text)) throw new Problem('denied', 'Invalid user name or password.');
-    if (content.code === 7) {
-        // Without a login, a page can be denied before the session is known.
-        if (!here.user && path !== 'inspection/session') await session().catch(() => {});
-        const whom = here.user ? ` for user ${here.user}` : '';
-        throw new Problem('denied', `Permission denied${whom}.`, 'Log in as a user with the root role.');
-    }
-    throw new Problem('failed', `Server error: ${text}`, /no leader|timed out/.test(text) ? 'See “Recommended actions” on the Cluster page.' : '');
-}
-
 const number = value => Number(value || 0), time = value => number(value) || null, bytes = value => atob(value || '');
 const usage = (of = {}) => ({ keys: number(of.keys), size: number(of.live_bytes), history: number(of.history_bytes), changes: number(of.changes) });
-
-/** → { authentication: is it on, user: name or null, byCertificate: is the user that of the client certificate,
- *      member: name of the one that serves this page }. Needs no login. */
-export async function session() {
-    const { is_authentication_enabled, user, member } = await ask('inspection/session');
-    return here = { authentication: !!is_authentication_enabled, user: user || null, byCertificate: !!user && !token, member };
-}
-/** → as session() */
-export async function login(name, password) {
-    token = null;
-    token = (await ask('auth/authenticate', { name, password })).token;
-    return session();
-}
-export const logout = async () => { token = null; };
 
 // Cluster
 
@@ -110,16 +56,10 @@ export const samples = async after => ((await ask('inspection/samples', { after 
     number(sample.time), number(sample.requests_per_second), number(sample.changes_per_second), number(sample.watches),
     number(sample.fsync_microseconds) / 1000]);
 
-/** Starts the download. It is a form sent by POST with the token in its body: a link could only have it in its URL. */
+/** Starts the download. */
 export async function snapshot() {
     await ask('auth/role/list');        // Needs the same role, and can say so here.
-    const form = document.createElement('form'), field = document.createElement('input');
-    Object.assign(form, { method: 'post', action: '/v3/maintenance/snapshot', hidden: true });
-    Object.assign(field, { name: 'token', value: token || '' });
-    form.append(field);
-    document.body.append(form);
-    form.submit();
-    form.remove();
+    download('maintenance/snapshot');
 }
 
 // Keys
@@ -128,14 +68,17 @@ export async function snapshot() {
  *  → { rows: [{ key, folder: is there a level below it, keys, size, history, changes }], left: keys in other rows, next,
  *      total: { keys, size, history, changes } of the whole level }
  *  Size: of names and values. History: what a compaction would free. Changes: since the last compaction. */
-export async function level(prefix, sort, next) {
-    const part = await ask('inspection/level', { prefix: btoa(prefix), order: sort.toUpperCase(), next: next || '' });
+export async function level(prefix, sort, next, limit = 0) {
+    const part = await ask('inspection/level', { prefix: btoa(prefix), order: sort.toUpperCase(), next: next || '', limit });
     const rows = (part.rows || []).map(row => {
         const key = bytes(row.name);
         return { key, folder: key.indexOf('/', prefix.length || 1) >= 0, ...usage(row.usage) };
     });
     return { rows, left: number(part.keys_left), next: part.next || null, total: usage(part.total) };
 }
+
+/** The row of a level that has this name, if there is one. */
+export const entry = async (prefix, key) => (await level(prefix, 'name', btoa(key), 1)).rows.find(row => row.key === key);
 
 /** Keys with `text` in their names. The first answer has those that begin with it; the following go through all others.
  *  → { keys: [key], searched: names so far, total, next } */
@@ -144,67 +87,59 @@ export async function search(text, next) {
     return { keys: (part.keys || []).map(bytes), searched: number(part.searched), total: number(part.total), next: part.next || null };
 }
 
-/** → { key, value, revision, changed: time, lease: { id, ttl, left: seconds } or null, writable: may this user change it },
- *  or null if there is no such key. */
-export async function getKey(key) {
-    const { versions: [now] = [], is_writable } = await ask('inspection/history', { key: btoa(key), limit: 1 });
-    if (!now || now.is_deletion) return null;
-    const lease = now.lease && await ask('lease/timetolive', { ID: now.lease });
-    return { key, value: bytes(now.value), revision: number(now.revision), changed: time(now.time), writable: !!is_writable,
-        lease: lease && number(lease.TTL) >= 0 ? { id: hexadecimal(now.lease), ttl: number(lease.grantedTTL), left: number(lease.TTL) } : null };
-}
 const hexadecimal = id => BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, '0');
 
-/** → { versions: [{ revision, time, value: null if it was deleted }], newest first; more: are there older ones;
- *      compacted: revision, 0 if nothing was } */
-export async function history(key) {
-    const past = await ask('inspection/history', { key: btoa(key) });
-    const versions = (past.versions || []).map(version => ({
-        revision: number(version.revision), time: time(version.time), value: version.is_deletion ? null : bytes(version.value) }));
-    return { versions, more: !!past.has_more, compacted: Math.max(0, number(past.compact_revision)) };
+/**
+ * @typedef {{ revision: number, time: number | null, value: string | null, lease: string | null, asOf: number }} Version
+ *  The state of a key from a revision on. `value` is null if the key does not exist. `asOf` is the store's revision when that was read.
+ * @typedef {{ now: Version, versions: Version[], more: boolean, compacted: number, isWritable: boolean }} History
+ *  `versions` has the newest first, and `more` says whether there are older ones. `compacted` is a revision, or 0.
+ */
+
+/** @type {Version} A key without any history. */
+export const ABSENT = { revision: 0, time: null, value: null, lease: null, asOf: 0 };
+
+/**
+ * @param {string} key
+ * @param {History} [known] Saves loading all values again while the key has not changed.
+ * @returns {Promise<History>}
+ */
+export async function history(key, known) {
+    const past = await ask('inspection/history', { key: btoa(key), limit: known ? 1 : 0 }), asOf = number(past.header.revision);
+    const versions = (past.versions || []).map(it => ({ revision: number(it.revision), time: time(it.time), asOf,
+        value: it.is_deletion ? null : bytes(it.value), lease: it.lease ? hexadecimal(it.lease) : null }));
+    const state = { now: versions[0] ?? { ...ABSENT, asOf }, compacted: Math.max(0, number(past.compact_revision)), isWritable: !!past.is_writable };
+    if (!known) return { ...state, versions, more: !!past.has_more };
+    return state.now.revision === known.now.revision && state.compacted === known.compacted ? { ...known, ...state } : history(key);
 }
 
-/** Writes if the key still has this revision (0: if there is no such key), else throws a conflict. Keeps the key's lease.
- *  → { revision } of the write: the key may have changed again since. */
-export const putKey = (key, value, revision) => change(key, revision,
-    { request_put: { key: btoa(key), value: btoa(value), ignore_lease: revision > 0 } });
-/** Deletes on the same condition. */
-export const deleteKey = (key, revision) => change(key, revision, { request_delete_range: { key: btoa(key) } });
+/**
+ * Who or what made a change, as far as the server knows and the user may.
+ * @returns {Promise<{ user: string, lease: boolean }>} `lease`: the end of one.
+ */
+export async function cause(key, revision) {
+    const { changes = [] } = await ask('inspection/changetimes', { key: btoa(key), start_revision: revision });
+    const change = changes.find(it => number(it.revision) === revision);
+    return { user: change?.user || '', lease: !!change?.ended_lease };
+}
 
-async function change(key, revision, what) {
-    const compare = [{ key: btoa(key), target: 'MOD', result: 'EQUAL', mod_revision: revision }];
+/** @type {(version: Version) => number} What a transaction compares. */
+const modRevision = version => version.value === null ? 0 : version.revision;
+/** @type {(now: Version, seen: Version) => boolean} Whether a write that is based on `seen` would fail. */
+export const supersedes = (now, seen) => now.asOf >= seen.asOf && modRevision(now) !== modRevision(seen);
+export const conflict = () => new Problem('conflict', 'Another client changed this key first.');
+
+/**
+ * Writes a value, or deletes the key for null, if it still is as `seen`. Keeps the key's lease.
+ * @type {(key: string, value: string | null, seen: Version) => Promise<number>} The revision of the write.
+ */
+export async function change(key, value, seen) {
+    const compare = [{ key: btoa(key), target: 'MOD', result: 'EQUAL', mod_revision: modRevision(seen) }];
+    const what = value === null ? { request_delete_range: { key: btoa(key) } }
+        : { request_put: { key: btoa(key), value: btoa(value), ignore_lease: seen.value !== null } };
     const { succeeded, header } = await ask('kv/txn', { compare, success: [what] });
-    if (!succeeded) throw new Problem('conflict', 'Another client changed this key.', '', await getKey(key));
-    return { revision: number(header.revision) };
-}
-
-/** Calls `changed` after each change of the key, and when one may have been missed. → a function that ends it. A page that
- *  nobody sees does not watch: browsers only open a few connections to a server without TLS. */
-export function watchKey(key, changed) {
-    let open = null, over = false, timer;
-    const watch = async () => {
-        if (open || over || document.hidden) return;
-        const own = open = new AbortController();
-        try {
-            const { body } = await send('watch', { create_request: { key: btoa(key) } }, own.signal);
-            const lines = body.pipeThrough(new TextDecoderStream()).getReader();
-            changed();
-            for (let rest = '', part; !(part = await lines.read()).done;) {
-                const all = (rest + part.value).split('\n');
-                rest = all.pop();
-                const results = all.map(line => JSON.parse(line).result);
-                if (results.some(result => result?.events || result?.created)) changed();
-                if (results.some(result => result?.canceled)) own.abort();      // The next attempt has the current token.
-            }
-        } catch { /* Lost or ended here. */ }
-        if (open === own) open = null;
-        clearTimeout(timer);
-        if (!over) timer = setTimeout(watch, PAUSE);
-    };
-    const look = () => document.hidden ? open?.abort() : watch();
-    document.addEventListener('visibilitychange', look);
-    watch();
-    return () => { over = true; open?.abort(); clearTimeout(timer); document.removeEventListener('visibilitychange', look); };
+    if (!succeeded) throw conflict();
+    return number(header.revision);
 }
 
 // What fills the database
@@ -273,10 +208,25 @@ export async function explain(user, key) {
     const { reading, writing } = await ask('inspection/explain', { user, key: btoa(key) });
     return { read: reading || null, write: writing || null };
 }
-/** sort: left | keys. → { rows: [{ id: hexadecimal, ttl, left: seconds, keys: number, first: the first 20 keys }], total, next } */
-export async function leases(sort, next) {
-    const skip = next || 0, { leases = [], total } = await ask('inspection/leases', { by_keys: sort === 'keys', skip });
+
+export const LEASES_PER_PAGE = 20;
+
+/**
+ * @param {string} sort left | keys
+ * @param {number} skip
+ * @returns {Promise<{ total: number, rows: { id: string, ttl: number, left: number, keys: number, first: string, last: string }[] }>}
+ *  Times are seconds. `first` and `last` are the lowest and the highest key.
+ */
+export async function leases(sort, skip) {
+    const { leases = [], total } = await ask('inspection/leases', { by_keys: sort === 'keys', skip });
     const rows = leases.map(lease => ({ id: hexadecimal(lease.id), ttl: number(lease.granted_ttl), left: Math.max(0, number(lease.ttl)),
-        keys: number(lease.keys), first: (lease.first_keys || []).map(bytes) }));
-    return { rows, total: number(total), next: skip + 20 < number(total) ? skip + 20 : null };
+        keys: number(lease.keys), first: bytes(lease.first_keys?.[0]), last: bytes(lease.last_key) }));
+    return { rows, total: number(total) };
+}
+
+/** @type {(id: string, withKeys: boolean) => Promise<{ ttl: number, left: number, keys: string[] } | null>} null if there is no such lease. */
+export async function lease(id, withKeys) {
+    if (!/^[0-9a-f]{1,16}$/i.test(id)) return null;
+    const { TTL, grantedTTL, keys = [] } = await ask('lease/timetolive', { ID: String(BigInt.asIntN(64, BigInt(`0x${id}`))), keys: withKeys });
+    return number(grantedTTL) ? { ttl: number(grantedTTL), left: Math.max(0, number(TTL)), keys: keys.map(bytes).sort() } : null;
 }

@@ -1,13 +1,8 @@
 // Who causes the load on this member, and the quotas of prefixes.
-import { html as untypedHtml } from './lib/htm-preact.js';
+import { html } from './lib/htm-preact.js';
 import * as api from './api.js';
-import { Ago, Bar, Copy, Icon, bytes, count, plural, show, shown, span, toBytes, toSpace, useAnswer } from './ui.js';
-
-/**
- * The library reads the values from `arguments`, which TypeScript does not infer.
- * @type {(strings: TemplateStringsArray, ...values: unknown[]) => unknown}
- */
-const html = untypedHtml;
+import { INTERVAL, show, useAnswer } from './requests.js';
+import { Ago, Bar, Copy, Icon, bytes, count, plural, shown, span, toBytes, toSpace } from './ui.js';
 
 /** The share of a quota from which the page warns, like the alert. */
 const QUOTA_WARNING = .8;
@@ -61,7 +56,7 @@ function Limit({ label, used, limit, write }) {
 
 /** @returns {unknown} Nothing if no prefix has a quota. */
 export function Quotas() {
-    const answer = useAnswer(api.quotas, [], 10000);
+    const answer = useAnswer(api.quotas, [], INTERVAL);
     if (!answer.error && !answer.data?.length) return null;
     return html`<section class="quotas"><h2>Prefix quotas</h2>${show(answer, (/** @type {Awaited<ReturnType<typeof api.quotas>>} */ quotas) => html`
         <table class="cards"><thead><tr><th>Prefix</th><th>Keys</th><th>Size</th><th>With history</th></tr></thead>

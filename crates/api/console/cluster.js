@@ -1,8 +1,9 @@
 // Is everything all right? If not: what to do first, then what it was concluded from.
-import { html, useState } from './lib/htm-preact.js';
+import { html } from './lib/htm-preact.js';
 import * as api from './api.js';
 import { Curves } from './curves.js';
-import { Ago, Bar, Failure, Fix, Icon, bytes, count, show, shown, span, toSpace, useAnswer } from './ui.js';
+import { show, useAction, useAnswer } from './requests.js';
+import { Ago, Bar, Failure, Fix, Icon, bytes, count, shown, span, toSpace } from './ui.js';
 
 const LATE = 1000;      // Entries; as etcdctl doctor judges.
 
@@ -46,8 +47,7 @@ function outlook(members, mayFail) {
 }
 
 export function Cluster({ overview }) {
-    const [problem, set] = useState(null), save = () => api.snapshot().then(() => set(null), set);
-    const hosts = useAnswer(api.hosts, [], 10000).data || {};
+    const download = useAction(), hosts = useAnswer(api.hosts, [], 10000);
     return show(overview, data => {
         const { level, text, more } = verdict(data), quota = Math.max(...data.members.map(member => member.quota));
         return html`
@@ -66,11 +66,13 @@ export function Cluster({ overview }) {
                 <table class="cards">
                     <thead><tr><th>Name</th><th>Role</th><th>Replication</th><th>Database${quota > 0 && ` (quota ${bytes(quota)})`}</th>
                         <th>p99 fsync</th><th>Version</th><th>Certificate expires</th></tr></thead>
-                    <tbody>${data.members.map(member => html`<${Member} ...${member} ...${hosts[member.name]} />`)}</tbody>
+                    <tbody>${data.members.map(member => html`<${Member} ...${member} ...${hosts.data?.[member.name]} />`)}</tbody>
                 </table>
-                <p class="tools"><button onClick=${save}>Download a snapshot</button>
+                ${hosts.error && !overview.error && show(hosts)}
+                <p class="tools"><button disabled=${download.isBusy} onClick=${() => download.start(api.snapshot)}>${
+                    download.isBusy ? 'Starting …' : 'Download a snapshot'}</button>
                     <span class="quiet">All data as of revision ${count(data.revision)}, for etcdutl snapshot restore</span></p>
-                ${problem && html`<${Failure} problem=${problem} />`}
+                ${download.problem && html`<${Failure} problem=${download.problem} />`}
             </section>`;
     });
 }

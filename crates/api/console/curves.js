@@ -1,7 +1,8 @@
 // The last 10 minutes as curves. Pointing at one shows the same moment in all.
 import { html, useEffect, useRef, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
-import { count, useAnswer } from './ui.js';
+import { INTERVAL, show, useAnswer } from './requests.js';
+import { count } from './ui.js';
 
 const CURVES = [['Requests', '/s', count], ['Changes', '/s', count], ['Open watches', '', count],
     ['p99 fsync', 'ms', n => n.toFixed(n < 10 ? 1 : 0)]];
@@ -9,9 +10,10 @@ let rows = [];          // Stays while one looks at other pages.
 
 export function Curves() {
     const [at, point] = useState(null);
-    useAnswer(async () => { rows = [...rows, ...await api.samples(rows.at(-1)?.[0] || 0)].slice(-121); }, [], 5000);
+    const answer = useAnswer(async () => rows = [...rows, ...await api.samples(rows.at(-1)?.[0] || 0)].slice(-121), [], INTERVAL);
     const row = rows[at ?? rows.length - 1];
     return html`<section class="curves"><h2>${at !== null && row ? `At ${new Date(row[0]).toLocaleTimeString('en-GB')}` : 'Last 10 minutes'}</h2>
+        ${(answer.data || answer.error) && show(answer)}
         ${CURVES.map(([name, unit, write], i) => html`<figure><figcaption>${name} <b>${row ? write(row[i + 1]) : '–'}</b> ${unit}</figcaption>
             <${Curve} name=${name} times=${rows.map(row => row[0] / 1000)}
                 values=${rows.map(row => row[i + 1])} point=${point} /></figure>`)}</section>`;

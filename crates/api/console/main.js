@@ -1,118 +1,107 @@
-// The frame around the pages: address, navigation, and what holds on all of them: login and a lost connection.
+// The frame around the pages: address, navigation, and what holds on all of them: the login, a lost connection and a lost quorum.
 import { html, render, useEffect, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
-import { Ago, Failure, Icon, useAnswer } from './ui.js';
-import { Cluster, verdict } from './cluster.js';
-import { Keys } from './keys.js';
-import { forgetTree } from './tree.js';
-import { Space } from './space.js';
-import { Users, Leases } from './access.js';
+import { Users } from './access.js';
 import { Clients } from './clients.js';
+import { Cluster, verdict } from './cluster.js';
+import { mayDiscard } from './drafts.js';
+import { Keys } from './keys.js';
+import { Leases } from './leases.js';
+import { Login, Who } from './login.js';
+import { INTERVAL, refresh, useAnswer } from './requests.js';
+import * as server from './server.js';
+import { Space } from './space.js';
+import { forgetTree } from './tree.js';
+import { Ago, Icon } from './ui.js';
 
+/** @type {Record<string, [string, unknown]>} */
 const PAGES = { cluster: ['Cluster', Cluster], keys: ['Keys', Keys], space: ['Space', Space], users: ['Users', Users], leases: ['Leases', Leases],
     clients: ['Clients', Clients] };
+const OVERVIEW_INTERVAL = 2000;
 
-/** The address is #page/argument, so that a page or a key can be sent to a colleague. */
-const place = () => {
-    const [, page, argument] = /^#?([^/]*)\/?(.*)$/.exec(location.hash);
+/** @returns {{ page: string, argument: string }} The address is #page/argument, so that a page or a key can be sent to a colleague. */
+function place() {
+    const [, page = '', argument = ''] = /^#?([^/]*)\/?(.*)$/.exec(location.hash) ?? [];
     try {
         return { page: Object.hasOwn(PAGES, page) ? page : 'cluster', argument: decodeURIComponent(argument) };
     } catch {
         return { page: 'cluster', argument: '' };
     }
-};
+}
 
+/** @param {KeyboardEvent} event */
+function searchOnSlash(event) {
+    if (event.key !== '/' || event.ctrlKey || event.metaKey || /INPUT|TEXTAREA|SELECT/.test(/** @type {Element} */ (event.target).tagName)) return;
+    event.preventDefault();
+    if (place().page !== 'keys') location.hash = '#keys';
+    setTimeout(() => document.getElementById('search')?.focus(), 50);
+}
+
+/** @returns {unknown} */
 function Console() {
-    const [{ page, argument }, go] = useState(place), [session, setSession] = useState({});
-    const [login, needLogin] = useState(false), [lost, setLost] = useState(false);       // lost: the server does not answer
-    const [switching, setSwitching] = useState(false), [switches, setSwitches] = useState(0);
-    const overview = useAnswer(api.overview, [], 2000), state = overview.data && verdict(overview.data);
-    const clusterId = overview.data?.clusterId;
+    const [{ page, argument }, go] = useState(place), [needsLogin, setNeedsLogin] = useState(false), [isSwitching, setSwitching] = useState(false);
+    // Each change of the user drops what only the previous one may read.
+    const [visit, setVisit] = useState(0);
+    const overview = useAnswer(api.overview, [visit], OVERVIEW_INTERVAL), session = useAnswer(server.session, [visit], INTERVAL).data;
+    const state = overview.data && verdict(overview.data), clusterId = overview.data?.clusterId, isLost = overview.error?.code === 'unreachable';
     useEffect(() => {
-        api.session().then(setSession, () => {});       // The overview fails for the same reason, and shows it.
-        addEventListener('hashchange', () => go(place()));
-        addEventListener('answered', () => setLost(false));
-        addEventListener('problem', ({ detail }) => {
-            if (detail.code === 'login') needLogin(true);
-            if (detail.code === 'unreachable') setLost(true);
+        let address = location.href;
+        addEventListener('hashchange', () => {
+            if (location.href === address) return;
+            if (!mayDiscard()) return history.pushState(null, '', address);
+            address = location.href;
+            go(place());
         });
-        addEventListener('keydown', event => {
-            if (event.key !== '/' || event.ctrlKey || event.metaKey || /INPUT|TEXTAREA|SELECT/.test(event.target.tagName)) return;
-            event.preventDefault();
-            if (place().page !== 'keys') location.hash = '#keys';
-            setTimeout(() => document.querySelector('#search')?.focus(), 50);
-        });
+        addEventListener('login', () => setNeedsLogin(true));
+        addEventListener('keydown', searchOnSlash);
     }, []);
     useEffect(() => {
-        const mark = lost ? '✕ ' : state && state.level !== 'ok' ? '▲ ' : '';
-        const parts = [PAGES[page][0], session.member, clusterId ? `etcd cluster ${clusterId}` : 'etcd'];
-        document.title = mark + parts.filter(Boolean).join(' – ');
+        const mark = isLost ? '✕ ' : state && state.level !== 'ok' ? '▲ ' : '';
+        document.title = mark + [PAGES[page][0], session?.member, clusterId ? `etcd cluster ${clusterId}` : 'etcd'].filter(Boolean).join(' – ');
     });
-    const enter = now => {
-        if (now.user !== session.user) {
+    /** @type {(isOther: boolean) => void} */
+    const entered = isOther => {
+        if (isOther) {
             forgetTree();
-            // Drops what only the previous user may read. Without one, authentication has just been enabled, and input is kept.
-            if (session.user) { overview.forget(); setSwitches(switches + 1); }
+            setVisit(visit + 1);
         }
-        setSession(now);
-        needLogin(false);
-        dispatchEvent(new Event('again'));
+        setNeedsLogin(false);
+        setSwitching(false);
+        refresh();
     };
-    const switchTo = now => { setSwitching(false); setSwitches(switches + 1); enter(now); };
-    if (login && !overview.data) return html`<${Login} member=${session.member} enter=${enter} />`;
+    // Authentication has been disabled since.
+    useEffect(() => { if (session?.authentication === false) setNeedsLogin(false); }, [session]);
+    if (needsLogin && !overview.data) return html`<${Login} ...${session} entered=${entered} />`;
 
-    const [, Page] = PAGES[page], stale = lost && overview.data, covered = login || switching;
-    const skip = event => { event.preventDefault(); document.querySelector('main').focus(); };
+    const [, Page] = PAGES[page], isStale = isLost && overview.data, isCovered = needsLogin || isSwitching;
+    /** @type {(event: Event) => void} */
+    const skip = event => { event.preventDefault(); document.querySelector('main')?.focus(); };
     return html`
-        <header inert=${covered}>
+        <header inert=${isCovered}>
             <a class="skip" href="#content" onClick=${skip}>Skip to content</a>
             <span class="where"><b>etcd</b>${clusterId && html` cluster <span class="name">${clusterId}</span>`}${
-                session.member && html`, member <b>${session.member}</b>`}</span>
+                session && html`, member <b>${session.member}</b>`}</span>
             <nav aria-label="Pages">${Object.entries(PAGES).map(([id, [name]]) => html`
                 <a href="#${id}" aria-current=${id === page ? 'page' : null}>${name}</a>`)}</nav>
-            ${state && !lost && html`<a class="state" href="#cluster" title=${state.text}><${Icon} of=${state.level} />${state.short}</a>`}
-            ${session.user && html`<${Who} ...${session} switchUser=${() => setSwitching(true)} />`}
+            ${state && !overview.error && html`<a class="state" href="#cluster" title=${state.text}><${Icon} of=${state.level} />${state.short}</a>`}
+            ${session?.user && html`<${Who} ...${session} switchUser=${() => setSwitching(true)} />`}
         </header>
-        ${stale && html`<${Lost} member=${session.member} overview=${overview.data} />`}
-        <main inert=${covered} tabindex="-1" class="${page} ${stale && 'stale'}">
-            <${Page} key="${page} ${switches}" argument=${argument} overview=${overview} session=${session} /></main>
-        ${login && html`<div class="veil"><${Login} again member=${session.member} enter=${enter} /></div>`}
-        ${switching && !login && html`<div class="veil">
-            <${Login} member=${session.member} enter=${switchTo} cancel=${() => setSwitching(false)} /></div>`}`;
+        ${isStale ? html`<${Lost} member=${session?.member} ...${overview.data} />`
+            : overview.data?.leader === null && page !== 'cluster' && html`<div class="banner"><${Icon} of="critical" />
+                <p><b role="alert">This member has no quorum.</b> What it shows may be outdated, and writes fail. See the <a href="#cluster">Cluster page</a>.</p></div>`}
+        <main inert=${isCovered} tabindex="-1" class="${page} ${isStale && 'stale'}">
+            <${Page} key="${page} ${visit}" argument=${argument} overview=${overview} session=${session} /></main>
+        ${isCovered && html`<div class="veil">
+            <${Login} ...${session} isOverPage entered=${entered} cancel=${needsLogin ? undefined : () => setSwitching(false)} /></div>`}`;
 }
 
-/** A page cannot stop the browser from sending its certificate, so there is no logout then; but a token takes precedence over it. */
-const Who = ({ user, byCertificate, switchUser }) => html`<span class="who"><b>${user}</b> ${byCertificate
-    ? html`(client certificate) <button class="plain" onClick=${switchUser}>Switch user</button>`
-    : html`(password) <button class="plain" onClick=${() => api.logout().then(() => location.reload())}>Log out</button>`}</span>`;
-
-const Lost = ({ member, overview: { time, members } }) => html`<div class="banner"><${Icon} of="critical" />
-    <p><b role="alert">${member} is unreachable.</b> The data shown is from its last response, <${Ago} time=${time} />.
-        ${' '}Retrying every 2 s. Or switch to another member: ${members.filter(({ name, role }) => name !== member && role !== 'down').map(({ name, url }) => html`
-            <a href="${url}/console/${location.hash}">${name}</a> `)}</p></div>`;
-
-/** Also lies over the page when a login has run out, so that nothing typed is lost. cancel: given if logging in is optional. */
-function Login({ again, member, enter, cancel }) {
-    const [problem, set] = useState(null), [busy, setBusy] = useState(false);
-    useEffect(() => document.querySelector('.login input').focus(), []);
-    const submit = event => {
-        event.preventDefault();
-        const { name, password } = event.target.elements;
-        setBusy(true);
-        api.login(name.value, password.value).then(enter, error => { set(error); setBusy(false); password.select(); });
-    };
-    const dialog = (again || cancel) && { role: 'dialog', 'aria-modal': true };
-    return html`<form class="login" onSubmit=${submit} onKeyDown=${event => event.key === 'Escape' && cancel?.()}
-        ...${dialog} aria-labelledby="login">
-        <h1 id="login">${again ? 'Your session has expired' : `Log in to etcd on ${member || 'this member'}`}</h1>
-        <p>${again ? 'Log in again to continue. Unsaved input is preserved.' : 'Use the same user name and password as with etcdctl.'}</p>
-        <label>User name<input name="name" autocomplete="username" required /></label>
-        <label>Password<input name="password" type="password" autocomplete="current-password" required /></label>
-        ${problem && html`<${Failure} problem=${problem} />`}
-        <button class="main" disabled=${busy}>${busy ? 'Logging in …' : 'Log in'}</button>
-        ${cancel ? html`<button type="button" onClick=${cancel}>Cancel</button>`
-            : html`<p class="quiet">No password is required if the browser has a client certificate.</p>`}
-    </form>`;
-}
+/** @type {(properties: { member?: string, time: number, members: { name: string, url: string, role: string }[] }) => unknown} */
+const Lost = ({ member, time, members }) => {
+    const others = members.filter(({ name, role }) => name !== member && role !== 'down');
+    return html`<div class="banner"><${Icon} of="critical" />
+        <p><b role="alert">${member} is unreachable.</b> The data shown is from its last response, <${Ago} time=${time} />. Retrying every 2 s.
+            ${others.length > 0 && html` Or switch to another member: ${others.map(({ name, url }) => html`<a href="${url}/console/${location.hash}">${name}</a> `)}`}
+        </p></div>`;
+};
 
 render(html`<${Console} />`, document.body);

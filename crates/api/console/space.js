@@ -2,12 +2,13 @@
 import { html, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
 import { Quotas } from './clients.js';
-import { Ago, Bar, Choice, Icon, KeyLink, bytes, count, plural, short, show, shown, toKey, toSpace, useAnswer } from './ui.js';
+import { INTERVAL, show, useAnswer } from './requests.js';
+import { Ago, Bar, Choice, Icon, KeyLink, bytes, count, plural, short, shown, toKey, toSpace } from './ui.js';
 
 const Prefix = ({ name, text = name }) => html`<a class="name" href=${toSpace(name)}>${shown(text)}</a>`;
 
 export function Space({ argument: prefix }) {
-    const answer = useAnswer(api.space, [], 30000);
+    const answer = useAnswer(api.space, [], INTERVAL);
     // A tenant may not see the whole database, but its own quotas.
     if (answer.error?.code === 'denied') return html`<${Quotas} />${show(answer)}`;
     return show(answer, ({ largest, size, quota, live, history, keys, compacted }) => {
@@ -45,7 +46,7 @@ async function unfold(prefix, sort, depth = 0, all) {
 }
 
 function Prefixes({ prefix }) {
-    const [sort, by] = useState('size'), answer = useAnswer(() => unfold(prefix, sort), [sort]);
+    const [sort, by] = useState('size'), answer = useAnswer(() => unfold(prefix, sort), [sort], 0);
     const steps = [...prefix.matchAll(/.[^/]*\/?/gs)].map(({ 0: step, index }) => [prefix.slice(0, index + step.length), step]);
     const bar = ({ share, size, history }, sort) => sort === 'size'
         ? [['live', share * size / (size + history)], ['history', share * history / (size + history)]] : [[sort === 'history' ? 'history' : 'live', share]];
@@ -65,7 +66,7 @@ function Prefixes({ prefix }) {
 }
 
 function Top({ prefix }) {
-    const answer = useAnswer(() => api.top(prefix), [prefix]);
+    const answer = useAnswer(() => api.top(prefix), [prefix], 0);
     return [['size', 'Largest keys', bytes], ['changes', 'Most modified keys', n => plural(n, 'time')]].map(([by, title, write]) => html`
         <section class="top"><h2>${title}</h2>${show(answer, ({ [by]: rows }) => rows.length
             ? html`<ol>${rows.map(({ key, value }) => html`<li><${KeyLink} name=${key} /><span>${write(value)}</span></li>`)}</ol>`

@@ -1,46 +1,11 @@
-// What the pages share: asking the server, words for numbers and times, and small parts.
-import { html, useEffect, useReducer, useRef, useState } from './lib/htm-preact.js';
+// What the pages share: words for numbers and times, and small parts.
+import { html, useEffect, useReducer, useState } from './lib/htm-preact.js';
 import { serverTime } from './api.js';
-
-/** Asks the server, again every `every` ms if given, and after a login. Keeps the last data when it fails.
- *  again() waits for a request in flight: discarding it would starve the page of a key that changes faster than the server responds.
- *  → { data, error, again(), forget() } */
-export function useAnswer(ask, deps, every) {
-    const [state, set] = useState({}), rerun = useRef();
-    useEffect(() => {
-        let here = true, busy = false, queued = false, timer;
-        const run = rerun.current = async () => {
-            queued = busy;
-            if (busy || !here) return;
-            clearTimeout(timer);
-            if (!every || !document.hidden) {
-                busy = true;
-                const next = await ask().then(data => ({ data }), error => ({ error }));
-                busy = false;
-                if (!here) return;
-                set(old => ({ data: old.data, ...next }));
-                if (next.error) dispatchEvent(new CustomEvent('problem', { detail: next.error }));
-                else dispatchEvent(new Event('answered'));
-            }
-            if (queued) run();
-            else if (every) timer = setTimeout(run, every);
-        };
-        run();
-        addEventListener('again', run);
-        return () => { here = false; clearTimeout(timer); removeEventListener('again', run); };
-    }, deps);
-    return { ...state, again: () => { rerun.current?.(); }, forget: () => { set({}); } };
-}
-
-/** What to show for an answer: its data, why there is none, or that it is on its way. */
-export const show = (answer, content) => answer.data !== undefined ? content(answer.data)
-    : answer.error ? html`<${Failure} problem=${answer.error} again=${answer.again} />`
-    : html`<p class="loading" role="status">Loading …</p>`;
 
 export const Failure = ({ problem, again }) => html`<div class="failure" role="alert">
     <p><${Icon} of="warning" /><b>${problem.message}</b></p>
     ${problem.fix && html`<p><${Fix} text=${problem.fix} /></p>`}
-    ${again && problem.code !== 'denied' && html`<button onClick=${again}>Try again</button>`}</div>`;
+    ${again && problem.code !== 'denied' && html`<button type="button" onClick=${again}>Try again</button>`}</div>`;
 
 const SHAPES = { ok: 'M2.5 8.5l3.5 3.5 7.5-8', no: 'M4 4l8 8M12 4l-8 8', warning: 'M8 1.8L15 14H1zM8 6v4M8 11.6v1',
     critical: 'M5 1.5h6L14.5 5v6L11 14.5H5L1.5 11V5zM5.5 5.5l5 5M10.5 5.5l-5 5',
@@ -61,10 +26,14 @@ export const span = seconds => {
     const [size, unit] = seconds < 120 ? [1, 's'] : seconds < 7200 ? [60, 'min'] : seconds < 172800 ? [3600, 'h'] : [86400, 'days'];
     return `${Math.round(seconds / size)} ${unit}`;
 };
-/** How long ago, with the exact time on pointing at it. */
-export function Ago({ time }) {
+/** Draws the calling component again every second. */
+export function useTick() {
     const [, tick] = useReducer(n => n + 1, 0);
     useEffect(() => { const timer = setInterval(tick, 1000); return () => clearInterval(timer); }, []);
+}
+/** How long ago, with the exact time on pointing at it. */
+export function Ago({ time }) {
+    useTick();
     if (!time) return html`<span title="Revisions have no timestamps; the server records approximate times for the last day.">earlier</span>`;
     const date = new Date(time), exact = date.toLocaleString('en-GB', { dateStyle: 'long', timeStyle: 'long' });
     const seconds = (serverTime() - time) / 1000;
@@ -80,6 +49,7 @@ export const toBytes = string => Array.from(new TextEncoder().encode(string), b 
 export const shown = key => (text(key) ?? key.replace(/[\x80-\xff]/g, escaped)).replace(/[\p{C}\p{Zl}\p{Zp}]/gu, escaped);
 const escaped = c => '\\x' + c.codePointAt(0).toString(16).padStart(2, '0');
 export const toKey = key => '#keys/' + encodeURIComponent(key), toSpace = prefix => '#space/' + encodeURIComponent(prefix);
+export const toLease = id => '#leases/' + id;
 export const KeyLink = ({ name }) => html`<a class="name" href=${toKey(name)}>${shown(name)}</a>`;
 
 /** A remedy: words, with `commands` that can be copied. */
@@ -87,12 +57,12 @@ export const Fix = ({ text }) => text.split('`').map((part, i) => i % 2 ? html`<
 export function Copy({ text, label = text }) {
     const [done, set] = useState(false);
     const copy = async () => {
-        if (navigator.clipboard) await navigator.clipboard.writeText(text);
+        if (navigator.clipboard) await navigator.clipboard.writeText(text).catch(() => copyOldly(text));
         else copyOldly(text);
         set(true);
         setTimeout(set, 1500, false);
     };
-    return html`<button class="copy" title="Copy" onClick=${copy}><code>${label}</code><i aria-live="polite">${done ? 'copied' : ''}</i></button>`;
+    return html`<button type="button" class="copy" title="Copy" onClick=${copy}><code>${label}</code><i aria-live="polite">${done ? 'copied' : ''}</i></button>`;
 }
 
 /** Browsers give the clipboard only to pages that came over TLS. This older way works on all. */

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request};
 use serde_json::Value;
 
-use crate::rpc::{TokenKind, token_user};
+use crate::rpc::{TokenKind, token_text, token_user};
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{ClusterId, LeaseId, MemberId};
@@ -45,6 +45,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), UnknownSender>> + Send;
     /// Whether the user of a token has the root role.
     fn is_root(&self, kind: &TokenKind, token: &HeaderValue) -> impl Future<Output = bool> + Send;
+    /// Ends a simple token on this member.
+    fn log_out(&self, token: &HeaderValue) -> impl Future<Output = Result<(), NodeError>> + Send;
     /// Makes a learner a voting member. `token` is passed on to the leader.
     fn promote(
         &self,
@@ -163,6 +165,10 @@ impl ServedMember for NodeHandle {
     async fn is_root(&self, kind: &TokenKind, token: &HeaderValue) -> bool {
         let user = token_user(self, kind, token).await.ok().flatten();
         user.is_some_and(|user| self.view().auth.check_right(&user, Right::Root).is_ok())
+    }
+
+    async fn log_out(&self, token: &HeaderValue) -> Result<(), NodeError> {
+        self.end_token(token_text(token)).await
     }
 
     async fn promote(

@@ -31,8 +31,8 @@ use etcd_http::listener::Bound;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
-    BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
-    ProofKey, REPORT_PATH, UnknownSender, WITNESS_PATH,
+    BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH, LOGOUT_PATH, NodeError,
+    PROOF_PATH, ProofKey, REPORT_PATH, UnknownSender, WITNESS_PATH,
 };
 use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
@@ -67,6 +67,7 @@ enum Route {
     Promote,
     ApplyLevel,
     Proof,
+    Logout,
     Report,
     Drain,
     Witness,
@@ -104,6 +105,8 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     // Additional routes. Release 0.7.0 takes a member without the first for one of apply level 0.
     ("/members/apply-level", (Route::ApplyLevel, Callers::Anyone)),
     (PROOF_PATH, (Route::Proof, Callers::Anyone)),
+    // Only whoever has a token can end it.
+    (LOGOUT_PATH, (Route::Logout, Callers::Anyone)),
     // A few flags, for callers that can prove nothing: `etcd cluster repair`, and a member that
     // waits for disk space with its ports closed.
     ("/members/repair/health", (Route::Repair, Callers::Anyone)),
@@ -312,6 +315,14 @@ async fn respond<M: ServedMember>(
         }
         Route::ApplyLevel => ok(JSON, APPLY_LEVEL.to_string()),
         Route::Proof => ProofKey::own().confirm(request.headers()),
+        Route::Logout => {
+            check_method(&request, "POST")?;
+            let token = request.headers().get(AUTHORIZATION).cloned();
+            let token = token.ok_or_else(|| error(StatusCode::BAD_REQUEST, "there is no token"))?;
+            let ended = Box::pin(member.log_out(&token)).await;
+            ended.map_err(|reason| error(StatusCode::SERVICE_UNAVAILABLE, reason))?;
+            ok(JSON, "{}")
+        }
         Route::Report => match request.uri().path_and_query() {
             Some(uri) if uri == BACKUPS_REPORT_URI => {
                 ok(PROTOBUF, member.backups_report().encode_to_vec())

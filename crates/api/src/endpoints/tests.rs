@@ -119,6 +119,10 @@ impl ServedMember for Fake {
         false
     }
 
+    async fn log_out(&self, _: &HeaderValue) -> Result<(), NodeError> {
+        Ok(())
+    }
+
     async fn promote(&self, learner: MemberId, _: Option<&HeaderValue>) -> Result<(), NodeError> {
         let rejected = match learner.0 {
             10276657743932975437 => MembershipError::NotLearner,

@@ -187,7 +187,7 @@ pub(crate) async fn token_user(
     }
 }
 
-fn token_text(header: &HeaderValue) -> &str {
+pub(crate) fn token_text(header: &HeaderValue) -> &str {
     let token = header.to_str().unwrap_or_default();
     token.strip_prefix("Bearer ").unwrap_or(token)
 }

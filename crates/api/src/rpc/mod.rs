@@ -49,7 +49,7 @@ mod tests;
 use etcd_member::status;
 
 pub use audit::{Audit, AuditFilter};
-pub(crate) use caller::token_user;
+pub(crate) use caller::{token_text, token_user};
 pub use diagnose::Diagnose;
 pub use routes::Router;
 #[cfg(any(test, feature = "test-support"))]

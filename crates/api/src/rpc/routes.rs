@@ -252,6 +252,7 @@ rpcs! {
         ChangeTimes Named listing(change_times);
         Space Named admitting(space, slow::other);
         Session Named admitting(session, slow::other);
+        Logout User admitting(logout, slow::other);
         Explain Named admitting(explain, slow::other);
         Leases User listing(leases, check_call);
         Overview User admitting(overview, slow::other);

@@ -55,6 +55,10 @@ impl Tokens {
         Some(String::from(&*known.user))
     }
 
+    pub fn remove(&mut self, token: &str) {
+        self.known.remove(token);
+    }
+
     /// Removes the tokens of one user, or all.
     pub fn end(&mut self, user: Option<&str>) {
         self.retain(|token| user.is_some_and(|user| *token.user != *user));

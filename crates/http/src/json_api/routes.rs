@@ -66,6 +66,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/space", "Inspection/Space"),
     ("inspection/leases", "Inspection/Leases"),
     ("inspection/session", "Inspection/Session"),
+    ("inspection/logout", "Inspection/Logout"),
     ("inspection/explain", "Inspection/Explain"),
     ("inspection/overview", "Inspection/Overview"),
     ("inspection/samples", "Inspection/Samples"),

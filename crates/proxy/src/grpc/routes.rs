@@ -39,7 +39,7 @@ const UNSCOPED: [(&str, &[&str]); 2] = [
     ("archivepb.Archive", &["Follow", "Barrier", "Report"]),
     ("inspectpb.Inspection", &[
         "Usage", "Level", "Search", "History", "RevisionAt", "Space", "Leases", "Session", "Explain", "Overview", "Samples",
-        "Backups", "Clients", "Quotas", "Scrub", "Hosts", "ChangeTimes", "Settings",
+        "Backups", "Clients", "Quotas", "Scrub", "Hosts", "ChangeTimes", "Settings", "Logout",
     ]),
 ];
 

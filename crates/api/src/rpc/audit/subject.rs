@@ -322,7 +322,7 @@ subject.with("action", it.action().as_str_name()).with("alarm", it.alarm().as_st
         AuthEnableRequest | AuthDisableRequest | DefragmentRequest | SnapshotRequest | FollowRequest;
     }
     Login {
-        AuthenticateRequest;
+        AuthenticateRequest | LogoutRequest;
     }
     Routine {
         LeaseKeepAliveRequest => |subject, it| subject.lease(it.id);
@@ -379,7 +379,7 @@ outcomes! {
     without (), MemberListResponse, StatusResponse, DefragmentResponse, HashResponse, HashKvResponse, MoveLeaderResponse, DowngradeResponse,
         AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse, AuthRoleGetResponse, AuthRoleListResponse, RevisionAtResponse,
         SpaceResponse, SessionResponse, ExplainResponse, LeasesResponse, OverviewResponse, SamplesResponse, BackupsResponse, ClientsResponse,
-        HostsResponse, ChangeTimesResponse, SettingsResponse,
+        HostsResponse, LogoutResponse, ChangeTimesResponse, SettingsResponse,
         QuotasResponse, ScrubResponse, BarrierResponse, ReportResponse, HealthCheckResponse, HealthListResponse
 }
 

@@ -1,6 +1,6 @@
 //! Paginated lease details, which etcd only returns one lease at a time.
 
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use tonic::Status;
 
 use crate::rpc::services::Services;
@@ -49,21 +49,24 @@ impl Services {
         let skip = usize::try_from(request.skip).unwrap_or(usize::MAX);
         let page = all.iter().skip(skip).take(LEASES);
         let leases = page.map(async |listed| {
-            let left = self.node.leases.left(listed.id, true).await.ok()??;
-            let mut first_keys = left.keys;
-            first_keys.sort_unstable();
-            first_keys.truncate(KEYS_MAX);
-            Some(Lease {
-                id: listed.id.0,
-                granted_ttl: left.granted_seconds,
-                ttl: left.seconds,
-                keys: listed.keys as u64,
-                first_keys,
-            })
+            let left = self.node.leases.left(listed.id, true).await?;
+            // Without one, the lease has just ended.
+            Ok(left.map(|mut left| {
+                left.keys.sort_unstable();
+                Lease {
+                    id: listed.id.0,
+                    granted_ttl: left.granted_seconds,
+                    ttl: left.seconds,
+                    keys: left.keys.len() as u64,
+                    first_keys: Vec::from_iter(left.keys.iter().take(KEYS_MAX).cloned()),
+                    last_key: left.keys.pop().unwrap_or_default(),
+                }
+            }))
         });
+        let leases: Result<Vec<_>, NodeError> = try_join_all(leases).await;
         Ok(LeasesResponse {
             header: self.header(),
-            leases: join_all(leases).await.into_iter().flatten().collect(),
+            leases: leases?.into_iter().flatten().collect(),
             total: all.len() as u64,
         })
     }

@@ -14,14 +14,16 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 
 use super::services::Services;
+use crate::rpc::caller::{Credentials, token_text};
 use crate::rpc::status;
+use crate::rpc::tokens::TokenKind;
 use etcd_base::keys::ALL_KEYS;
 use etcd_base::pb::inspectpb::{
     Backup, BackupsRequest, BackupsResponse, ExplainRequest, ExplainResponse, HistoryRequest,
-    HistoryResponse, LevelRequest, LevelResponse, OverviewRequest, OverviewResponse,
-    SamplesRequest, SamplesResponse, SearchRequest, SearchResponse, SessionRequest,
-    SessionResponse, SettingsRequest, SettingsResponse, SpaceRequest, SpaceResponse, UsageRequest,
-    UsageResponse,
+    HistoryResponse, LevelRequest, LevelResponse, LogoutRequest, LogoutResponse, OverviewRequest,
+    OverviewResponse, SamplesRequest, SamplesResponse, SearchRequest, SearchResponse,
+    SessionRequest, SessionResponse, SettingsRequest, SettingsResponse, SpaceRequest,
+    SpaceResponse, UsageRequest, UsageResponse,
 };
 use etcd_core::auth::{Access, Caller, Right};
 use etcd_core::mvcc::{KeyRange, Visible};
@@ -165,7 +167,22 @@ impl Services {
             is_authentication_enabled: self.node.is_auth_enabled(),
             user: caller.name().to_owned(),
             member: self.node.identity().name.clone(),
+            has_leader: self.node.status().leader != 0,
         })
+    }
+
+    pub(super) async fn logout(
+        &self,
+        context: &Context,
+        _: LogoutRequest,
+    ) -> Result<LogoutResponse, Status> {
+        self.inspection_caller(context).await?;
+        let (credentials, mut response) = (Credentials::of(context), LogoutResponse::default());
+        if let (TokenKind::Simple, Some(token)) = (&self.limits.token_kind, credentials.token()) {
+            self.node.end_token(token_text(token)).await?;
+            response.unreached_members = self.node.end_token_elsewhere(token).await;
+        }
+        Ok(response)
     }
 
     /// Users may ask about themselves.

@@ -1,0 +1,76 @@
+// Values as the editor has them: their exact text, what differs between two, and how two changes combine.
+import { diff3MergeRegions, diffIndices } from './lib/diff3.js';
+import { text, toBytes } from './ui.js';
+
+/** A text area turns CR and CRLF into LF, so it gets this sign for each CR. */
+export const RETURN = '\u240d';
+/** The library's time is quadratic in repeated tokens, which words have many of. */
+const WORDS_MAX = 2000;
+
+/** @type {(value: string) => string | null} The text to edit; null if that could not give the same bytes back. */
+export const toField = value => {
+    const plain = text(value);
+    return plain === null || plain.includes(RETURN) ? null : plain.replaceAll('\r', RETURN);
+};
+/** @type {(typed: string) => string} */
+export const fromField = typed => toBytes(typed.replaceAll(RETURN, '\r'));
+
+/** @type {(plain: string) => string[]} */
+const lines = plain => plain.match(/[^\n]*\n|[^\n]+/g) ?? [];
+/** @type {(plain: string) => string[]} A number or a name stays whole, so that no merge makes a third one from two. */
+const words = plain => plain.match(/[^\s"',:;=[\]{}()\u240d]+|[^]/gu) ?? [];
+
+/**
+ * Takes off the tokens with which all lists begin and end.
+ * @param {string[][]} lists
+ * @returns {{ start: string[], middles: string[][], end: string[] }}
+ */
+function trimmed(lists) {
+    const [first] = lists, shortest = Math.min(...lists.map(list => list.length));
+    let start = 0, end = 0;
+    while (start < shortest && lists.every(list => list[start] === first[start])) start++;
+    while (start + end < shortest && lists.every(list => list.at(-1 - end) === first.at(-1 - end))) end++;
+    return { start: first.slice(0, start), middles: lists.map(list => list.slice(start, list.length - end)), end: first.slice(first.length - end) };
+}
+
+/**
+ * @typedef {{ same: string[], from: string[], to: string[] }} Hunk Equal tokens, and the change after them. The last hunk has no change.
+ * @param {string[]} from
+ * @param {string[]} to
+ * @param {number} tokensMax More tokens count as one change.
+ * @returns {Hunk[]}
+ */
+function hunks(from, to, tokensMax) {
+    const { start, middles: [before, after] } = trimmed([from, to]);
+    const changes = before.length + after.length > tokensMax ? [{ buffer1: [0, before.length], buffer1Content: before, buffer2Content: after }]
+        : diffIndices(before, after);
+    let done = 0;
+    const found = changes.map(({ buffer1: [at, length], buffer1Content, buffer2Content }) => {
+        const same = from.slice(done, start.length + at);
+        done = start.length + at + length;
+        return { same, from: buffer1Content, to: buffer2Content };
+    });
+    return [...found, { same: from.slice(done), from: [], to: [] }];
+}
+
+/** @type {(from: string, to: string) => Hunk[]} */
+export const changedLines = (from, to) => hunks(lines(from), lines(to), Infinity);
+/** @type {(from: string, to: string) => Hunk[]} */
+export const changedWords = (from, to) => hunks(words(from), words(to), WORDS_MAX);
+
+/**
+ * Both changes of a text in one, line by line, and word by word where they touch the same or adjacent lines.
+ * @param {string[]} texts Mine, the base and theirs.
+ * @param {typeof lines} split
+ * @returns {string | null} null if they overlap.
+ */
+export function merged(texts, split = lines) {
+    const { start, middles: [mine, base, theirs], end } = trimmed(texts.map(split));
+    if (split === words && mine.length + base.length + theirs.length > 3 * WORDS_MAX) return null;
+    const parts = diff3MergeRegions(mine, base, theirs).map(region => {
+        if (region.stable) return region.bufferContent.join('');
+        const sides = [region.aContent, region.oContent, region.bContent].map(tokens => tokens.join(''));
+        return sides[0] === sides[2] ? sides[0] : split === words ? null : merged(sides, words);
+    });
+    return parts.includes(null) ? null : [start, parts, end].flat().join('');
+}
