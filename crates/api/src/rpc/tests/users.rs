@@ -349,6 +349,10 @@ fn every_method_checks_its_caller() {
             if matches!(right, Right::User | Right::Root) {
                 assert_eq!(anonymous, rejected("3", "user name is empty"), "{path}");
             }
+            // It would end the token that the other methods need.
+            if method == "Logout" {
+                continue;
+            }
             let is_denied = match right {
                 Right::Nothing | Right::User => false,
                 Right::Named => {
