@@ -33,6 +33,7 @@ const NETWORK: &str = "{
         network.token = options?.headers?.authorization ?? network.token;
         if (fault === 'refuse') return Response.json({ code: 8, message: 'etcdserver: too many requests' }, { status: 429 });
         if (fault === 'lose the request') throw new TypeError('Failed to fetch');
+        if (fault === 'repeat') await real(url, options);
         const response = await real(url, options);
         if (fault === 'lose the response') throw new TypeError('Failed to fetch');
         while (network.faults[name] === 'delay') await new Promise(resume => setTimeout(resume, 20));

@@ -199,7 +199,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
         browser.until(&format!("{CONTRAST}({STYLE_OF_BUTTON}('Delete')) >= 4.5"));
     }
     browser.evaluate("document.querySelector('button.danger').click()");
-    browser.shows("You deleted this key.");
+    browser.shows("The key is deleted.");
     assert_eq!(member.ctl_ok(&["get", "/service/orders/status"]), "");
 
     // A new key starts with the prefix of the open one, and never overwrites another.
@@ -294,7 +294,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     );
     assert_eq!(revisions_later, 1);
     browser.accepts = true;
-    browser.evaluate("location.hash = '#keys/%'");
+    browser.evaluate("location.hash = '#unknown/%'");
     browser.shows("The cluster has a single member");
     // A page that is opened in a background tab loads, too.
     browser

@@ -38,7 +38,7 @@ function Range({ grant: { key: from, end } }) {
 
 /** The question behind most visits, answered while one types. */
 function Explain({ users }) {
-    const [name, who] = useState(users[0]?.name), [key, what] = useState('');
+    const [chosen, who] = useState(''), [key, what] = useState(''), name = (users.find(user => user.name === chosen) ?? users[0])?.name;
     const answer = useAnswer(async () => key && api.explain(name, toBytes(key)), [name, key], INTERVAL);
     const line = (right, role) => html`<p><${Icon} of=${role ? 'ok' : 'no'} /><b>${role ? 'can' : 'cannot'} ${right}</b> this key${role && ` (role ${role})`}</p>`;
     return html`<section class="explain"><h1>Check permissions</h1><p class="ask">

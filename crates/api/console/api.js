@@ -127,7 +127,7 @@ export async function cause(key, revision) {
 const modRevision = version => version.value === null ? 0 : version.revision;
 /** @type {(now: Version, seen: Version) => boolean} Whether a write that is based on `seen` would fail. */
 export const supersedes = (now, seen) => now.asOf >= seen.asOf && modRevision(now) !== modRevision(seen);
-export const conflict = () => new Problem('conflict', 'Another client changed this key first.');
+export const conflict = () => new Problem('conflict', 'Another client changed this key.', 'Review its current value, and try again.');
 
 /**
  * Writes a value, or deletes the key for null, if it still is as `seen`. Keeps the key's lease.
@@ -191,16 +191,31 @@ export async function clients() {
 
 // Users and leases
 
+const REQUESTS_MAX = 100;
+
+/**
+ * Asks about each item, a part at a time: a browser fails requests when too many are pending.
+ * @template T, R
+ * @param {T[]} items
+ * @param {(item: T) => Promise<R>} about
+ * @returns {Promise<R[]>}
+ */
+async function askEach(items, about) {
+    const answers = [];
+    for (let at = 0; at < items.length; at += REQUESTS_MAX) answers.push(...await Promise.all(items.slice(at, at + REQUESTS_MAX).map(about)));
+    return answers;
+}
+
 /** → { users: [{ name, roles: [name] }],
  *      roles: [{ name, grants: [{ read, write, key, end: null for one key, '\0' for all that follow, else the first key beyond }] }] } */
 export async function access() {
     const [{ users = [] }, { roles = [] }] = await Promise.all([ask('auth/user/list'), ask('auth/role/list')]);
     const root = { name: 'root', grants: [{ read: true, write: true, key: '', end: '\0' }] };      // It need not be stored.
     return {
-        users: await Promise.all(users.map(async name => ({ name, roles: (await ask('auth/user/get', { name })).roles || [] }))),
-        roles: [root, ...await Promise.all(roles.filter(role => role !== 'root').map(async role => ({ name: role,
+        users: await askEach(users, async name => ({ name, roles: (await ask('auth/user/get', { name })).roles || [] })),
+        roles: [root, ...await askEach(roles.filter(role => role !== 'root'), async role => ({ name: role,
             grants: ((await ask('auth/role/get', { role })).perm || []).map(({ permType = 'READ', key, range_end }) => ({
-                read: permType !== 'WRITE', write: permType !== 'READ', key: bytes(key), end: range_end ? bytes(range_end) : null })) })))],
+                read: permType !== 'WRITE', write: permType !== 'READ', key: bytes(key), end: range_end ? bytes(range_end) : null })) }))],
     };
 }
 /** May this user do it, and by which role? → { read: role or null, write: role or null } */

@@ -39,7 +39,7 @@ export function Key({ name }) {
         // The user's own write is never shown beside the value that it has replaced.
         const isBehind = written && history.now.asOf < written.revision;
         return html`${written && (isBehind || written.revision === history.now.revision) && html`<p class="said" role="status"><${Icon} of="ok" />${
-                written.value === null ? 'You deleted this key.' : `Written at revision ${count(written.revision)}.`}</p>`}
+                written.value === null ? 'The key is deleted.' : `Written at revision ${count(written.revision)}.`}</p>`}
             ${deleter.status}
             ${!isBehind && html`<${Versions} name=${name} history=${history} deleter=${deleter}
                 edit=${(/** @type {Version} */ source) => edit({ source, seen: history.now })} />`}`;

@@ -100,6 +100,6 @@ function Results({ words, selected, isOpening, open }) {
         <ul class="results" onKeyDown=${move}>${keys.map(key => html`<li class=${key === selected && 'selected'}>
             <a class="name" href=${toKey(key)} onClick=${() => key === selected && open(key)}>${marked(key)}</a></li>`)}</ul>
         ${!isComplete && !partial && html`<p class="progress">There may be more matches. Refine the search to narrow the results.</p>`}
-        ${isComplete && !keys.includes(name) && html`<p class="progress"><a href=${toKey(name)}>Create or restore a key with this name</a></p>`}`;
+        ${!keys.includes(name) && html`<p class="progress"><a href=${toKey(name)}>${isComplete ? 'Create or restore a' : 'Open the'} key with this name</a></p>`}`;
     return partial ? list(partial) : show(answer, list);
 }

@@ -1,5 +1,5 @@
 // The Leases page: which keys will delete themselves, and when.
-import { html, useState } from './lib/htm-preact.js';
+import { html, useEffect, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
 import { INTERVAL, show, useAnswer } from './requests.js';
 import { Bar, Choice, Copy, KeyLink, count, plural, shown, span, toLease } from './ui.js';
@@ -32,12 +32,13 @@ const Remaining = ({ left, ttl }) => html`<${Bar} parts=${[['live', left / ttl]]
 function List() {
     const [sort, sortBy] = useState('left'), [skip, setSkip] = useState(0);
     const answer = useAnswer(() => api.leases(sort, skip), [sort, skip], INTERVAL);
+    useEffect(() => { if (skip && answer.data?.rows.length === 0) setSkip(0); }, [answer.data]);
     /** @type {(name: string, to: number, isPossible: boolean) => unknown} */
     const turn = (name, to, isPossible) => html`<button disabled=${!isPossible} onClick=${() => setSkip(to)}>${name}</button>`;
     return html`<h1>Leases</h1><p class="quiet">When a lease expires without being renewed, its keys are deleted.</p>
         <p class="tools"><${Choice} label="Sort by" options=${{ left: 'Expires first', keys: 'Most keys' }} value=${sort}
             choose=${(/** @type {string} */ order) => { sortBy(order); setSkip(0); }} /></p>
-        ${show(answer, ({ rows, total }) => !total ? html`<p class="quiet">No leases.</p>` : html`
+        ${show(answer, ({ rows, total }) => !total ? html`<p class="quiet">No leases. A lease is listed only if you can read all of its keys.</p>` : html`
             <table class="cards"><thead><tr><th>Lease</th><th>Keys</th><th>Time to live</th></tr></thead>
                 <tbody>${rows.map(lease => html`<tr key=${lease.id}>
                     <th scope="row"><a class="name" href=${toLease(lease.id)}>${label(lease)}</a><small>${lease.id}</small></th>

@@ -22,11 +22,9 @@ const OVERVIEW_INTERVAL = 2000;
 /** @returns {{ page: string, argument: string }} The address is #page/argument, so that a page or a key can be sent to a colleague. */
 function place() {
     const [, page = '', argument = ''] = /^#?([^/]*)\/?(.*)$/.exec(location.hash) ?? [];
-    try {
-        return { page: Object.hasOwn(PAGES, page) ? page : 'cluster', argument: decodeURIComponent(argument) };
-    } catch {
-        return { page: 'cluster', argument: '' };
-    }
+    // Keys are bytes, which decodeURIComponent() would take for UTF-8.
+    const decoded = argument.replace(/%([\da-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
+    return { page: Object.hasOwn(PAGES, page) ? page : 'cluster', argument: decoded };
 }
 
 /** @param {KeyboardEvent} event */
@@ -88,7 +86,7 @@ function Console() {
         </header>
         ${isStale ? html`<${Lost} member=${session?.member} ...${overview.data} />`
             : overview.data?.leader === null && page !== 'cluster' && html`<div class="banner"><${Icon} of="critical" />
-                <p><b role="alert">This member has no quorum.</b> What it shows may be outdated, and writes fail. See the <a href="#cluster">Cluster page</a>.</p></div>`}
+                <p><b role="alert">This member has no quorum.</b> What it shows may be outdated, and writes cannot be confirmed. See the <a href="#cluster">Cluster page</a>.</p></div>`}
         <main inert=${isCovered} tabindex="-1" class="${page} ${isStale && 'stale'}">
             <${Page} key="${page} ${visit}" argument=${argument} overview=${overview} session=${session} /></main>
         ${isCovered && html`<div class="veil">

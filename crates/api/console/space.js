@@ -25,7 +25,7 @@ export function Space({ argument: prefix }) {
                     <dt><i class="patch ${kind}"></i>${name} <b>${bytes(size)}</b></dt><dd>${more}</dd></div>`)}</dl>
             </section>
             <${Quotas} />
-            ${keys ? html`<${Prefixes} key=${prefix} prefix=${prefix} />
+            ${keys || history ? html`<${Prefixes} key=${prefix} prefix=${prefix} />
                 <${Top} key=${`top ${prefix}`} prefix=${prefix} />`
                 : html`<p class="quiet">No keys yet.</p>`}`;
     });
@@ -67,7 +67,7 @@ function Prefixes({ prefix }) {
 
 function Top({ prefix }) {
     const answer = useAnswer(() => api.top(prefix), [prefix], 0);
-    return [['size', 'Largest keys', bytes], ['changes', 'Most modified keys', n => plural(n, 'time')]].map(([by, title, write]) => html`
+    return [['size', 'Largest keys, with their history', bytes], ['changes', 'Most modified keys', n => plural(n, 'time')]].map(([by, title, write]) => html`
         <section class="top"><h2>${title}</h2>${show(answer, ({ [by]: rows }) => rows.length
             ? html`<ol>${rows.map(({ key, value }) => html`<li><${KeyLink} name=${key} /><span>${write(value)}</span></li>`)}</ol>`
             : html`<p class="quiet">No notable keys.</p>`)}</section>`);

@@ -59,14 +59,30 @@ export const changedLines = (from, to) => hunks(lines(from), lines(to), Infinity
 export const changedWords = (from, to) => hunks(words(from), words(to), WORDS_MAX);
 
 /**
+ * Whether each change of one side has a token that tells where it belongs: among those that it replaces, or else the one that it follows.
+ * A diff takes the equal lines of two records for each other, so a change of such a line could land in the wrong record.
+ * @param {string[]} side
+ * @param {string[]} base
+ * @param {string[]} other
+ * @returns {boolean}
+ */
+function isUnambiguous(side, base, other) {
+    const counts = [base, other].map(tokens => Map.groupBy(tokens, token => token));
+    /** @type {(token: string) => boolean} */
+    const isUnique = token => counts.every(groups => (groups.get(token)?.length ?? 0) < 2);
+    return hunks(base, side, Infinity).slice(0, -1).every(({ same, from }) => (from.length ? from : same.length ? same.slice(-1) : base.slice(0, 1)).some(isUnique));
+}
+
+/**
  * Both changes of a text in one, line by line, and word by word where they touch the same or adjacent lines.
  * @param {string[]} texts Mine, the base and theirs.
  * @param {typeof lines} split
- * @returns {string | null} null if they overlap.
+ * @returns {string | null} null if they overlap, or if the place of one is ambiguous.
  */
 export function merged(texts, split = lines) {
-    const { start, middles: [mine, base, theirs], end } = trimmed(texts.map(split));
+    const [a, old, b] = texts.map(split), { start, middles: [mine, base, theirs], end } = trimmed([a, old, b]);
     if (split === words && mine.length + base.length + theirs.length > 3 * WORDS_MAX) return null;
+    if (!isUnambiguous(a, old, b) || !isUnambiguous(b, old, a)) return null;
     const parts = diff3MergeRegions(mine, base, theirs).map(region => {
         if (region.stable) return region.bufferContent.join('');
         const sides = [region.aContent, region.oContent, region.bContent].map(tokens => tokens.join(''));

@@ -48,7 +48,9 @@ export const toBytes = string => Array.from(new TextEncoder().encode(string), b 
 /** A key's name for the eye: bytes that are no text, and characters that would hide or turn others, as \x… */
 export const shown = key => (text(key) ?? key.replace(/[\x80-\xff]/g, escaped)).replace(/[\p{C}\p{Zl}\p{Zp}]/gu, escaped);
 const escaped = c => '\\x' + c.codePointAt(0).toString(16).padStart(2, '0');
-export const toKey = key => '#keys/' + encodeURIComponent(key), toSpace = prefix => '#space/' + encodeURIComponent(prefix);
+/** Bytes in an address, as a browser encodes the text that is typed there. */
+const encoded = key => key.replace(/[^\w.~-]/g, c => '%' + c.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0'));
+export const toKey = key => '#keys/' + encoded(key), toSpace = prefix => '#space/' + encoded(prefix);
 export const toLease = id => '#leases/' + id;
 export const KeyLink = ({ name }) => html`<a class="name" href=${toKey(name)}>${shown(name)}</a>`;
 

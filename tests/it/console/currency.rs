@@ -118,3 +118,19 @@ fn enter_opens_the_first_match_of_a_search() {
     browser.shows("Key not found.");
     browser.finish();
 }
+
+#[test]
+fn a_key_is_reached_by_its_name_among_too_many_matches() {
+    let member = Member::start(&["--unsafe-no-fsync"]);
+    for at in 0..450 {
+        put(&member, format!("/app/{at}").as_bytes(), b"v");
+    }
+    let Some(mut browser) = visit(&member, "keys") else {
+        return;
+    };
+    browser.fill("#search", "/app");
+    browser.shows("There may be more matches.");
+    browser.click("Open the key with this name");
+    browser.shows("Key not found.");
+    browser.finish();
+}

@@ -112,9 +112,17 @@ const RANDOM_EDITS: &str = r"import('./text.js').then(async ({ changedLines, fro
         const result = merged([mine, base, theirs].map(typed));
         counts[result === null ? 'refused' : 'merged']++;
         if (result !== null && fromField(result) !== toBytes(expected)) return `seed ${seed}: ${JSON.stringify([mine, base, theirs, result])}`;
+        // Records that differ only in their names. One side changes a record, and the other removes, adds or moves some.
+        const gap = pick([',', '\n']), place = below(3), one = below(3), all = [0, 1, 2], others = pick([[1, 2], [0, 2], [1, 2, 3], [2, 1, 0], [3, 0, 1, 2], [0, 1, 2, 3]]);
+        const record = (name, state) => [`on:${state}`, 'size:1'].toSpliced(place, 0, `name:n${name}`).join(gap) + gap;
+        const list = (names, changed) => names.map(name => record(name, name === changed ? 'no' : 'yes')).join('');
+        for (const texts of [[list(all, one), list(all), list(others)], [list(others), list(all), list(all, one)]]) {
+            const both = merged(texts);
+            if (both !== null && (both !== list(others, one) || !others.includes(one))) return `seed ${seed}: ${JSON.stringify([...texts, both])}`;
+        }
         if (merged([base + ' a', base + ' b', base + ' c'].map(typed)) !== null) return `seed ${seed}: a conflict was merged`;
     }
-    return counts.merged > 1600 && counts.refused > 0 || JSON.stringify(counts);
+    return counts.merged > 1400 && counts.refused > 0 || JSON.stringify(counts);
 })";
 
 #[test]
@@ -193,6 +201,18 @@ fn a_deletion_spares_a_newer_value_and_a_failed_one_is_no_success() {
     browser.shows("Another client changed this key");
     assert_eq!(stored(&member, "k"), "new");
 
+    // The other client's deletion is not taken for the user's own.
+    browser.evaluate("location.reload()");
+    browser.until("document.querySelector('.sure') && !document.querySelector('.failure')");
+    browser.click("Delete");
+    browser.shows("Delete this key?");
+    browser.disturb("history", "delay");
+    member.ctl_ok(&["del", "k"]);
+    put(&member, b"k", b"again");
+    browser.click("Delete");
+    browser.disturb("history", "");
+    browser.shows("Another client changed this key");
+
     browser.disturb("txn", "refuse");
     browser.click("Delete");
     browser.shows("Delete this key?");
@@ -227,7 +247,7 @@ fn a_late_response_is_shown_as_awaited_and_not_as_a_conflict() {
         .evaluate("{ const it = document.querySelector('.sure .danger'); it.click(); it.click() }");
     browser.shows("at revision 4");
     browser.disturb("txn", "");
-    browser.shows("You deleted this key.");
+    browser.shows("The key is deleted.");
     assert_eq!(browser.requests("txn"), 2);
     browser.finish();
 }
@@ -243,7 +263,7 @@ fn the_page_finds_out_what_became_of_a_write_without_a_response() {
     browser.click("Delete");
     browser.shows("Delete this key?");
     browser.click("Delete");
-    browser.shows("You deleted this key.");
+    browser.shows("The key is deleted.");
     browser.click("New key");
     browser.fill("[name=key]", "k");
     browser.fill("textarea", "again");
@@ -266,6 +286,67 @@ fn the_page_finds_out_what_became_of_a_write_without_a_response() {
     put(&member, b"k", b"theirs");
     browser.shows("Another client changed this key");
     assert_eq!(browser.requests("txn"), 5);
+    browser.finish();
+}
+
+#[test]
+fn a_write_that_the_browser_has_repeated_is_no_conflict() {
+    let member = Member::start(&[]);
+    let Some(mut browser) = edit(&member, "old", "old", "mine") else {
+        return;
+    };
+    browser.disturb("txn", "repeat");
+    save(&mut browser);
+    browser.click("Delete");
+    browser.shows("Delete this key?");
+    browser.click("Delete");
+    browser.shows("The key is deleted.");
+    browser.click("New key");
+    browser.fill("[name=key]", "café");
+    browser.fill("textarea", "new");
+    browser.click("Create key");
+    browser.until("document.querySelector('pre')?.innerText === 'new'");
+    assert_eq!(browser.evaluate("location.hash"), "#keys/caf%C3%A9");
+    browser.finish();
+}
+
+#[test]
+fn a_lost_request_to_create_an_existing_key_is_a_conflict() {
+    let member = Member::start(&[]);
+    put(&member, b"k", b"old");
+    let Some(mut browser) = visit(&member, "keys/k") else {
+        return;
+    };
+    browser.shows("Edit");
+    browser.disturb("txn", "lose the request");
+    browser.click("New key");
+    browser.fill("[name=key]", "k");
+    browser.fill("textarea", "new");
+    browser.click("Create key");
+    browser.shows("already exists and was not changed");
+    browser.finish();
+}
+
+#[test]
+fn leaving_a_write_without_an_outcome_needs_a_question() {
+    let member = Member::start(&[]);
+    put(&member, b"k", b"old");
+    let Some(mut browser) = visit(&member, "keys/k") else {
+        return;
+    };
+    browser.disturb("txn", "lose the request");
+    browser.click("Delete");
+    browser.shows("Delete this key?");
+    browser.click("Delete");
+    browser.shows("but it still may");
+    browser.click("Space");
+    browser.await_questions(1);
+    member.ctl_ok(&["del", "k"]);
+    browser.shows("The key is deleted.");
+    browser.click("Space");
+    // The history of the key still takes space.
+    browser.shows("Largest keys, with their history");
+    browser.await_questions(1);
     browser.finish();
 }
 
@@ -334,7 +415,7 @@ fn a_deleted_key_has_a_history_and_can_be_brought_back() {
     browser.click("Delete");
     browser.shows("Delete this key?");
     browser.click("Delete");
-    browser.shows("You deleted this key.");
+    browser.shows("The key is deleted.");
     browser.evaluate("location.reload()");
     browser.until("document.querySelector('.deleted') && !document.querySelector('.said')");
     browser.until("document.querySelectorAll('.versions li').length === 3");

@@ -77,7 +77,7 @@ fn a_token_that_is_no_longer_valid_asks_again_and_keeps_the_draft() {
 
 #[test]
 fn logging_out_ends_the_token_on_all_members() {
-    let members = Member::cluster(3, &["--bcrypt-cost=4"]);
+    let mut members = Member::cluster(3, &["--bcrypt-cost=4"]);
     secure(&members[0]);
     let Some(mut browser) = visit(&members[0], "keys/k") else {
         return;
@@ -89,14 +89,17 @@ fn logging_out_ends_the_token_on_all_members() {
         "POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nConnection: close\r\nAuthorization: {}\r\nContent-Length: 14\r\n\r\n{{\"key\":\"aw==\"}}",
         token.as_str().expect("a token")
     );
-    let statuses = || {
+    let statuses = |members: &[Member]| {
         let status = |it: &Member| http::exchange(&it.endpoint, &request).0[0][9..12].to_owned();
         Vec::from_iter(members.iter().map(status))
     };
-    assert_eq!(statuses(), ["200"; 3]);
+    assert_eq!(statuses(&members), ["200"; 3]);
     browser.click("Log out");
     browser.shows("Log in to etcd on");
-    assert_eq!(statuses(), ["401"; 3]);
+    assert_eq!(statuses(&members), ["401"; 3]);
+    members[1].kill();
+    members[1].restart();
+    assert_eq!(statuses(&members), ["401"; 3]);
     browser.await_questions(0);
     browser.finish();
 }
@@ -136,6 +139,10 @@ fn an_answer_about_one_user_never_stands_under_the_name_of_another() {
     browser.until("!document.body.innerText.includes('cannot read this key')");
     browser.disturb("explain", "");
     browser.shows("can read this key (role writers)");
+    member.ctl_ok(&[ROOT, "user", "delete", "writer"]);
+    browser.evaluate("dispatchEvent(new Event('again'))");
+    browser.shows("cannot read this key");
+    browser.never_shows("user name not found");
     browser.finish();
 }
 

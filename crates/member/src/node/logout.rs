@@ -21,9 +21,12 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 impl Node {
     /// Ends a token on this member, after its login has been applied here.
     pub async fn end_token(&self, token: &str) -> Result<(), NodeError> {
-        self.token_user(token).await?;
+        if self.token_user(token).await?.is_none() {
+            return Ok(());
+        }
         self.tokens.with(|tokens, _| tokens.remove(token));
-        Ok(())
+        // Without a checkpoint, the start after a crash would apply the login again.
+        self.storage.with_store(|_| ()).await
     }
 
     /// Tells the other members to end a token. Returns the names of those that have not confirmed.
