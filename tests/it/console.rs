@@ -208,7 +208,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.fill("[name=key]", "/config/billing/currency");
     browser.fill("textarea", "CHF");
     browser.click("Create key");
-    browser.shows("already exists and was not changed");
+    browser.shows("already exists.");
     browser.picture("new-key");
     browser.fill("[name=key]", "/new/currency");
     browser.click("Create key");

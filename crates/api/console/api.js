@@ -127,7 +127,7 @@ export async function cause(key, revision) {
 const modRevision = version => version.value === null ? 0 : version.revision;
 /** @type {(now: Version, seen: Version) => boolean} Whether a write that is based on `seen` would fail. */
 export const supersedes = (now, seen) => now.asOf >= seen.asOf && modRevision(now) !== modRevision(seen);
-export const conflict = () => new Problem('conflict', 'Another client changed this key.', 'Review its current value, and try again.');
+export const conflict = () => new Problem('conflict', 'Another client changed this key.', 'Review its value and its history.');
 
 /**
  * Writes a value, or deletes the key for null, if it still is as `seen`. Keeps the key's lease.

@@ -4,7 +4,7 @@ import { text, toBytes } from './ui.js';
 
 /** A text area turns CR and CRLF into LF, so it gets this sign for each CR. */
 export const RETURN = '\u240d';
-/** The library's time is quadratic in repeated tokens, which words have many of. */
+/** The library's time is quadratic in repeated tokens, which words and fields have many of. */
 const WORDS_MAX = 2000;
 
 /** @type {(value: string) => string | null} The text to edit; null if that could not give the same bytes back. */
@@ -17,7 +17,9 @@ export const fromField = typed => toBytes(typed.replaceAll(RETURN, '\r'));
 
 /** @type {(plain: string) => string[]} */
 const lines = plain => plain.match(/[^\n]*\n|[^\n]+/g) ?? [];
-/** @type {(plain: string) => string[]} A number or a name stays whole, so that no merge makes a third one from two. */
+/** @type {(plain: string) => string[]} A name stays with its value, so that no merge gives the value to another name. */
+const fields = plain => plain.match(/[^\n,[\]{}\u240d]+|[^]/gu) ?? [];
+/** @type {(plain: string) => string[]} */
 const words = plain => plain.match(/[^\s"',:;=[\]{}()\u240d]+|[^]/gu) ?? [];
 
 /**
@@ -74,19 +76,19 @@ function isUnambiguous(side, base, other) {
 }
 
 /**
- * Both changes of a text in one, line by line, and word by word where they touch the same or adjacent lines.
+ * Both changes of a text in one, line by line, and field by field where they touch the same or adjacent lines.
  * @param {string[]} texts Mine, the base and theirs.
  * @param {typeof lines} split
  * @returns {string | null} null if they overlap, or if the place of one is ambiguous.
  */
 export function merged(texts, split = lines) {
     const [a, old, b] = texts.map(split), { start, middles: [mine, base, theirs], end } = trimmed([a, old, b]);
-    if (split === words && mine.length + base.length + theirs.length > 3 * WORDS_MAX) return null;
+    if (split === fields && mine.length + base.length + theirs.length > 3 * WORDS_MAX) return null;
     if (!isUnambiguous(a, old, b) || !isUnambiguous(b, old, a)) return null;
     const parts = diff3MergeRegions(mine, base, theirs).map(region => {
         if (region.stable) return region.bufferContent.join('');
         const sides = [region.aContent, region.oContent, region.bContent].map(tokens => tokens.join(''));
-        return sides[0] === sides[2] ? sides[0] : split === words ? null : merged(sides, words);
+        return sides[0] === sides[2] ? sides[0] : split === fields ? null : merged(sides, fields);
     });
     return parts.includes(null) ? null : [start, parts, end].flat().join('');
 }

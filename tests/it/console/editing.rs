@@ -122,6 +122,7 @@ const RANDOM_EDITS: &str = r"import('./text.js').then(async ({ changedLines, fro
         }
         if (merged([base + ' a', base + ' b', base + ' c'].map(typed)) !== null) return `seed ${seed}: a conflict was merged`;
     }
+    if (merged(['{a:1,b:5}', '{a:1,b:2}', '{b:1,c:2}']) !== null) return 'a value has moved to another name';
     return counts.merged > 1400 && counts.refused > 0 || JSON.stringify(counts);
 })";
 
@@ -323,7 +324,7 @@ fn a_lost_request_to_create_an_existing_key_is_a_conflict() {
     browser.fill("[name=key]", "k");
     browser.fill("textarea", "new");
     browser.click("Create key");
-    browser.shows("already exists and was not changed");
+    browser.shows("already exists.");
     browser.finish();
 }
 
