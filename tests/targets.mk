@@ -319,13 +319,15 @@ compat-record: deps
 	COMPAT_PROGRAMS="$(PROGRAMS)" COMPAT_RECORD="$(RELEASE_NAME)" \
 		$(TEST) --test compat -- --nocapture --test-threads=1
 
-## lab-test   test the packages in $(PACKAGES) on booted machines; needs root and systemd-nspawn
+## lab-test   test the packages in $(PACKAGES) on booted machines; needs root and systemd-nspawn. PART=name runs one of
+##            the parts that `tests/lab/run parts` lists, and ROOTS=bookworm only one release of Debian
 lab-test: deps
 	@packaging/deps lab
 	@packaging/deps dist
 	@packaging/deps minio
+	@packaging/deps mdbook
 	$(BUILD_RELEASE) --features=bench etcd-bench
-	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench tests/lab/run test
+	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench tests/lab/run part $(PART)
 
 ## lab-soak   run all features at once on those packages, with faults, for two hours or SECONDS; needs root, and the previous
 ##            release in FORMER_PACKAGES=directory

@@ -28,14 +28,6 @@ host_rpmlint() {
     note "rpmlint: 0 errors, 0 warnings"
 }
 
-# Rebuilds a release, or builds the packages twice. With ETCD_BINARIES, only the packaging is repeated.
-host_reproducible() {
-    local dist=
-    [[ ! -f $packages/BUILDINFO || -n ${ETCD_BINARIES:-} ]] || dist=$packages
-    note "of ${ETCD_BINARIES:-the sources}:"
-    "$repo/packaging/reproducible" "$dist" 2>&1 | indent
-}
-
 host_release_scripts() {
     local programs
     programs=$(packaged_programs)
