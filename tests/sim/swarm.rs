@@ -151,7 +151,7 @@ impl Swarm {
         raft.committed_bytes_max = 500;
         limits.fetch_bytes = self.fetch_bytes_max;
         if self.disk_bytes.is_none() {
-            (limits.prune_keys, limits.sweep_revisions) = (5, 40);
+            (limits.prune_keys, limits.purge_revisions) = (5, 40);
         }
         limits.retry = Duration::from_millis(20);
         if self.shrinks {

@@ -251,8 +251,8 @@ mod tests {
         mvcc: Mvcc,
         disk: Arc<Disk>,
         hasher: CompactionHasher,
-        /// What sweeps have yet to remove.
-        unswept: Vec<Revision>,
+        /// What purges have yet to remove.
+        unpurged: Vec<Revision>,
     }
 
     impl Member {
@@ -262,7 +262,7 @@ mod tests {
                 mvcc: Mvcc::with_limits(Values::new(Some(disk.clone()), 1, 0), StoreLimits::SMALL),
                 disk,
                 hasher: CompactionHasher::default(),
-                unswept: Vec::new(),
+                unpurged: Vec::new(),
             }
         }
 
@@ -309,7 +309,7 @@ mod tests {
             };
             *self.disk.2.lock() = 0;
             let hash = self.hasher.hash(&self.mvcc.view(), &compaction).unwrap();
-            self.unswept.append(&mut removed);
+            self.unpurged.append(&mut removed);
             (hash, expected.unwrap(), *self.disk.2.lock())
         }
     }
@@ -354,8 +354,8 @@ mod tests {
                 reused += usize::from(
                     !is_cleared && read + 20 < member.mvcc.view().live_count() as usize,
                 );
-                let swept = random.random_range(0..=member.unswept.len());
-                for revision in member.unswept.drain(..swept) {
+                let purged = random.random_range(0..=member.unpurged.len());
+                for revision in member.unpurged.drain(..purged) {
                     member.disk.0.lock().remove(&revision);
                 }
             }

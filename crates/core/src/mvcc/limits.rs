@@ -65,7 +65,7 @@ impl StoreLimits {
         compared_rows_max: 1000,
         index_revisions_max: 4096,
         changes_bytes_max: 1 << 20,
-        // A page, which a sweep reads anyway.
+        // A page, which a purge reads anyway.
         hash_segment_bytes: 4 << 10,
         verified_bytes_min: 4 << 20,
         catch_up_changes_max: 1024,

@@ -66,8 +66,8 @@ pub struct Limits {
     pub batch_entries: usize,
     /// Keys that a compaction examines between two batches.
     pub prune_keys: usize,
-    /// Revisions that one transaction of a sweep removes.
-    pub sweep_revisions: usize,
+    /// Revisions that one transaction of a purge removes.
+    pub purge_revisions: usize,
     /// Size of changes without a checkpoint at which `apply` waits for the disk.
     pub not_durable_bytes: usize,
     /// Unused space in the database file that triggers an automatic defragmentation.
@@ -100,7 +100,7 @@ impl Limits {
             fetch_inputs: 64,
             batch_entries: 1000,
             prune_keys: 500,
-            sweep_revisions: 1 << 20,
+            purge_revisions: 1 << 20,
             not_durable_bytes: 32 << 20,
             shrink_gain_bytes: 64 << 20,
             fetch_bytes: FETCH_BYTES_MAX,

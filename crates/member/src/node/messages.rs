@@ -200,12 +200,12 @@ pub(crate) enum CheckpointInput {
 /// The result of [`CheckpointInput::Install`].
 pub(crate) struct Installed {
     pub(crate) state: State,
-    /// What waited for sweeps of the replaced database.
+    /// What waited for purges of the replaced database.
     pub(crate) waiting: Vec<AfterCheckpoint>,
 }
 
 /// What a compaction has removed from the index, and has yet to remove from the database.
-pub(crate) struct Sweep {
+pub(crate) struct Purge {
     pub(crate) revision: i64,
     /// Sorted.
     pub(crate) removed: Vec<Revision>,
@@ -236,21 +236,21 @@ pub(crate) enum AfterCheckpoint {
         ClientAddress,
         oneshot::Sender<Result<Arc<FrozenView>, NodeError>>,
     ),
-    /// Take a view for a scrub, after the sweeps so far: under a view, they would grow the file.
+    /// Take a view for a scrub, after the purges so far: under a view, they would grow the file.
     Scrub(oneshot::Sender<Result<Arc<FrozenView<ScrubView>>, StoreError>>),
-    Sweep(Box<Sweep>),
-    /// Replace the database by a copy without its unused space, after the sweeps so far.
+    Purge(Box<Purge>),
+    /// Replace the database by a copy without its unused space, after the purges so far.
     Defragment(DefragmentResponder),
     /// Record the checkpoint in the log, whether or not that is due.
     Mark,
     /// Maintenance between two checkpoints.
     Run(Box<dyn FnOnce(&mut Store) + Send>),
-    /// Respond to a physical compaction, after the sweeps so far.
+    /// Respond to a physical compaction, after the purges so far.
     Respond(Responder, Box<Result<Response, NodeError>>),
 }
 
 impl AfterCheckpoint {
-    pub(crate) fn awaits_sweeps(&self) -> bool {
+    pub(crate) fn awaits_purges(&self) -> bool {
         matches!(
             self,
             Self::Scrub(_) | Self::Defragment(_) | Self::Respond(..)

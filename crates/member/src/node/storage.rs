@@ -74,7 +74,7 @@ impl Storage {
                 }
             };
             match result {
-                // A snapshot or a sweep has intervened; a new view is not affected by it.
+                // A snapshot or a purge has intervened; a new view is not affected by it.
                 Err(MvccError::Stale) => {}
                 result => return Ok(result?),
             }

@@ -1,6 +1,6 @@
 //! The single writer: opens the database, writes checkpoints, creates readers.
 //!
-//! A checkpoint, and each step of a sweep, is one durable transaction. Defragmentation and a
+//! A checkpoint, and each step of a purge, is one durable transaction. Defragmentation and a
 //! snapshot from the leader instead build a second file, which then takes the name of the first.
 //!
 //! Invariants:

@@ -1,4 +1,4 @@
-//! The history that reads in progress need. A sweep waits for a hash, which ends by itself. It
+//! The history that reads in progress need. A purge waits for a hash, which ends by itself. It
 //! passes a response, whose client may never receive it, and its records are retained
 //! (`threads/checkpoint/pins.rs`).
 

@@ -258,7 +258,7 @@ impl LongRead {
             .inspect(|key| self.pool.needs.limit(*key, newest));
     }
 
-    /// Makes the sweeps of later compactions wait until the read ends, which must not depend on a
+    /// Makes the purges of later compactions wait until the read ends, which must not depend on a
     /// client.
     pub(crate) fn needs_rows(&mut self, compact_revision: i64) {
         self.pool

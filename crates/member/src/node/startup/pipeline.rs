@@ -358,7 +358,7 @@ pub(crate) fn assemble(
         disk: disk.clone(),
         disk_space: disk_space.clone(),
         settings: settings.clone(),
-        sweep_revisions: limits.sweep_revisions,
+        purge_revisions: limits.purge_revisions,
     };
     let state = (opened.state, opened.snapshot_index);
     let current_keys = move || published.load().mvcc.clone();

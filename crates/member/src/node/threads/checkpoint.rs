@@ -1,18 +1,18 @@
-//! The `checkpoint` stage: makes applied state durable, sweeps compacted history, and performs
+//! The `checkpoint` stage: makes applied state durable, purges compacted history, and performs
 //! operations that need the database.
 //!
-//! It is the only writer of the database. Sweeps and defragmentations proceed in short steps
+//! It is the only writer of the database. Purges and defragmentations proceed in short steps
 //! between checkpoints, so that they delay none for long and no load starves them.
 //!
 //! Invariants:
 //! - A snapshot record is requested for the log only once its checkpoint is durable.
-//! - Before a sweep removes history, what reads in progress need of it is pinned, while the disk
+//! - Before a purge removes history, what reads in progress need of it is pinned, while the disk
 //!   has room.
 //! - The stage stops after `apply`, whose last checkpoint is durable then.
 
 mod pins;
+mod purges;
 pub(crate) mod status;
-mod sweeps;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +32,7 @@ use crate::node::settings::Settings;
 use crate::node::snap_files;
 use crate::node::startup::state::Received;
 use crate::node::threads::checkpoint::pins::{FileState, Pins, Room};
-use crate::node::threads::checkpoint::sweeps::{Sweeps, Swept};
+use crate::node::threads::checkpoint::purges::{Purged, Purges};
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::node::threads::shrink::ShrinkPolicy;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
@@ -54,9 +54,9 @@ const UNMARKED_LOG_BYTES_MAX: usize = 16 << 20;
 /// commit.
 const REMOVAL_BYTES: u64 = 16 << 10;
 const REMOVALS_MIN: u64 = 8;
-/// How long a sweep fills one transaction, while checkpoints wait. It grows like the intervals of
+/// How long a purge fills one transaction, while checkpoints wait. It grows like the intervals of
 /// checkpoints.
-const SWEEP_STEP: Duration = Duration::from_millis(50);
+const PURGE_STEP: Duration = Duration::from_millis(50);
 /// Interval for looking whether readers have ended.
 const READERS_INTERVAL: Duration = Duration::from_millis(100);
 /// The size to which the misses of clients can make the record cache grow.
@@ -72,8 +72,8 @@ pub(crate) struct CheckpointContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) settings: Arc<Settings>,
-    /// Revisions that one transaction of a sweep removes.
-    pub(crate) sweep_revisions: usize,
+    /// Revisions that one transaction of a purge removes.
+    pub(crate) purge_revisions: usize,
 }
 
 pub(crate) struct CheckpointStage {
@@ -89,7 +89,7 @@ pub(crate) struct CheckpointStage {
     /// The last main revision in the database.
     revision: i64,
     file: FileState,
-    sweeps: Sweeps,
+    purges: Purges,
     /// The defragmentation in progress.
     defragmentation: Option<Defragmentation>,
     /// Callers that asked for a defragmentation while another one ran. Its copy may have what was
@@ -116,9 +116,9 @@ impl PipelineStage for CheckpointStage {
                 mut then,
             }) => {
                 let state = self.install(*received)?;
-                let mut waiting = self.sweeps.clear();
+                let mut waiting = self.purges.clear();
                 // The new state may have an unfinished compaction, which these have to wait for.
-                waiting.extend(then.extract_if(.., |it| it.awaits_sweeps()));
+                waiting.extend(then.extract_if(.., |it| it.awaits_purges()));
                 let running = self.defragmentation.take_if(|it| it.has_callers());
                 let callers = running.into_iter().flat_map(Defragmentation::into_callers);
                 let callers = callers.chain(self.next_defragmentation.drain(..));
@@ -132,14 +132,14 @@ impl PipelineStage for CheckpointStage {
             None => {}
         }
         // Also after a checkpoint, so that no load starves it.
-        let next_sweep = self.sweep()?;
+        let next_purge = self.purge()?;
         if has_input || self.defragmentation.is_some() {
             return Ok(Next::Now);
         }
         let has_readers = !self.pins.is_empty() || self.store.has_replaced();
         let next_release = has_readers.then(|| self.observer.clock.now() + READERS_INTERVAL);
         Ok(Next::Input(
-            next_sweep.into_iter().chain(next_release).min(),
+            next_purge.into_iter().chain(next_release).min(),
         ))
     }
 
@@ -164,7 +164,7 @@ impl CheckpointStage {
             pins: Pins::new(),
             revision: observer.published.load().mvcc.revision(),
             file: FileState::default(),
-            sweeps: Sweeps::new(
+            purges: Purges::new(
                 context.settings.compaction_pause,
                 context.settings.compaction_batch_revisions,
             ),
@@ -213,41 +213,41 @@ impl CheckpointStage {
         self.outpace(written_bytes)
     }
 
-    /// Takes the step of a sweep that is due. Returns when the next one is.
-    fn sweep(&mut self) -> Result<Option<Instant>, StoreError> {
+    /// Takes the step of a purge that is due. Returns when the next one is.
+    fn purge(&mut self) -> Result<Option<Instant>, StoreError> {
         let context = self.context.clone();
         let observer = self.observer.clone();
         let began = observer.clock.now();
-        match self.sweeps.next_step() {
+        match self.purges.next_step() {
             Some(due) if due <= began => {}
             later => return Ok(later),
         }
         let needs = context.read_pool.needs.all();
-        let Some(compacted) = self.sweeps.admitted(&needs) else {
+        let Some(compacted) = self.purges.admitted(&needs) else {
             return Ok(Some(began + READERS_INTERVAL));
         };
         self.retain(&needs, compacted)?;
         context.values.prune(compacted);
-        let deadline = began + SWEEP_STEP * observer.checkpoint_status.scale() as u32;
+        let deadline = began + PURGE_STEP * observer.checkpoint_status.scale() as u32;
         let limits = (compacted, self.removals_max());
-        let mut sweeps = std::mem::take(&mut self.sweeps);
-        let mut swept = Swept::default();
+        let mut purges = std::mem::take(&mut self.purges);
+        let mut purged = Purged::default();
         failpoint::hit("compactBeforeCommitBatch");
         self.commit(|store| {
             store.remove(|remover| {
-                swept = sweeps.fill(remover, limits, || observer.clock.now() >= deadline)?;
+                purged = purges.fill(remover, limits, || observer.clock.now() >= deadline)?;
                 Ok(())
             })
         })?;
         failpoint::hit("compactAfterCommitBatch");
-        context.values.forget(&swept.removed);
+        context.values.forget(&purged.removed);
         self.measure();
         let size_bytes = observer.published.load().size_bytes;
-        let then = sweeps.stepped(&swept, (began, observer.clock.now()), size_bytes);
-        self.sweeps = sweeps;
+        let then = purges.stepped(&purged, (began, observer.clock.now()), size_bytes);
+        self.purges = purges;
         then.into_iter().for_each(|then| self.perform(then));
         self.begin_due_defragmentation();
-        Ok(self.sweeps.next_step())
+        Ok(self.purges.next_step())
     }
 
     /// Keeps what reads in progress would lose if history were removed up to a compaction.
@@ -287,7 +287,7 @@ impl CheckpointStage {
         let fitting = self.store.free_bytes().map_or(usize::MAX, |free_bytes| {
             REMOVALS_MIN.max(free_bytes.saturating_add(spare_bytes) / REMOVAL_BYTES) as usize
         });
-        fitting.min(self.context.sweep_revisions)
+        fitting.min(self.context.purge_revisions)
     }
 
     /// Writes one transaction, and returns its size.
@@ -337,8 +337,8 @@ impl CheckpointStage {
 
     fn follow_up(&mut self, then: Vec<AfterCheckpoint>) {
         for then in then {
-            let then = if then.awaits_sweeps() {
-                self.sweeps.hold(then)
+            let then = if then.awaits_purges() {
+                self.purges.hold(then)
             } else {
                 Some(then)
             };
@@ -360,7 +360,7 @@ impl CheckpointStage {
                 let _ =
                     responder.send(view.inspect(|view| self.pins.hold_for_scrub(view, self.file)));
             }
-            AfterCheckpoint::Sweep(sweep) => self.sweeps.push(*sweep, self.observer.clock.now()),
+            AfterCheckpoint::Purge(purge) => self.purges.push(*purge, self.observer.clock.now()),
             AfterCheckpoint::Mark => {}
             AfterCheckpoint::Run(run) => run(&mut self.store),
             AfterCheckpoint::Defragment(responder) => self.next_defragmentation.push(responder),
@@ -370,7 +370,7 @@ impl CheckpointStage {
     fn begin_due_defragmentation(&mut self) {
         self.begin_requested_defragmentation();
         let size = self.store.size().unwrap_or_default();
-        let is_idle = self.defragmentation.is_none() && self.sweeps.is_empty();
+        let is_idle = self.defragmentation.is_none() && self.purges.is_empty();
         if is_idle && self.shrink.is_due(size, self.observer.clock.now()) {
             match self.admit_defragmentation() {
                 Ok(()) => {

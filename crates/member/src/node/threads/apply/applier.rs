@@ -198,7 +198,7 @@ impl Applier {
             .add(-(self.checkpoint.bytes as i64));
         self.context.disk_space.written(self.checkpoint.disk_bytes);
         let mut then = std::mem::take(&mut self.checkpoint.then);
-        then.retain(|then| !matches!(then, AfterCheckpoint::Sweep(_)));
+        then.retain(|then| !matches!(then, AfterCheckpoint::Purge(_)));
         then
     }
 
@@ -463,8 +463,8 @@ impl Applier {
             self.machine.refresh_size();
             self.publish(Vec::new())?;
         }
-        let sweep = self.compactions.take_sweep(&mut self.machine);
-        self.checkpoint.then.extend(sweep);
+        let purge = self.compactions.take_purge(&mut self.machine);
+        self.checkpoint.then.extend(purge);
         Ok(())
     }
 

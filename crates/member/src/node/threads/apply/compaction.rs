@@ -1,5 +1,5 @@
 //! The first parts of a compaction: the index is pruned in steps between batches, and then history
-//! is hashed in the background. The `checkpoint` stage sweeps the database afterwards (ADR 54).
+//! is hashed in the background. The `checkpoint` stage purges the database afterwards (ADR 54).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::node::clock::Clock;
 use crate::node::host::Host;
-use crate::node::messages::{AfterCheckpoint, ApplyInput, Sweep};
+use crate::node::messages::{AfterCheckpoint, ApplyInput, Purge};
 use crate::node::observer::Observer;
 use crate::node::queue::Sender;
 use crate::node::writes::admission::Admission;
@@ -65,7 +65,7 @@ enum Phase {
         /// The longest step, which is the longest delay of a write.
         pause_max: Duration,
     },
-    Hashing(oneshot::Receiver<(CompactionHasher, Sweep)>),
+    Hashing(oneshot::Receiver<(CompactionHasher, Purge)>),
 }
 
 impl Compactions {
@@ -106,7 +106,7 @@ impl Compactions {
         self.running = Some(Running { job, began, phase });
     }
 
-    /// Keeps `then` until the compactions accepted so far have their sweeps. Returns it if there
+    /// Keeps `then` until the compactions accepted so far have their purges. Returns it if there
     /// are none.
     pub(crate) fn hold(&mut self, then: AfterCheckpoint) -> Option<AfterCheckpoint> {
         let running = self.running.as_mut().map(|running| &mut running.job);
@@ -124,7 +124,7 @@ impl Compactions {
         jobs.flat_map(|job| job.then).collect()
     }
 
-    /// When the next step of pruning is due, if there is one. As in etcd, only the sweep is paced.
+    /// When the next step of pruning is due, if there is one. As in etcd, only the purge is paced.
     pub(crate) fn next_step(&self) -> Option<Instant> {
         let running = self.running.as_ref()?;
         matches!(running.phase, Phase::Pruning { .. }).then_some(running.began)
@@ -164,9 +164,9 @@ impl Compactions {
         true
     }
 
-    /// Once the hash is known, returns the sweep, followed by what waits for it, and starts the
+    /// Once the hash is known, returns the purge, followed by what waits for it, and starts the
     /// next compaction.
-    pub(crate) fn take_sweep(&mut self, machine: &mut Machine) -> Vec<AfterCheckpoint> {
+    pub(crate) fn take_purge(&mut self, machine: &mut Machine) -> Vec<AfterCheckpoint> {
         let Some(Running {
             job,
             phase: Phase::Hashing(result),
@@ -175,13 +175,13 @@ impl Compactions {
         else {
             return Vec::new();
         };
-        let Ok((hasher, sweep)) = result.try_recv() else {
+        let Ok((hasher, purge)) = result.try_recv() else {
             return Vec::new();
         };
-        if let Some(hash) = sweep.hash {
+        if let Some(hash) = purge.hash {
             self.observer.published.compaction_hashes.lock().push(hash);
         }
-        let mut then = vec![AfterCheckpoint::Sweep(Box::new(sweep))];
+        let mut then = vec![AfterCheckpoint::Purge(Box::new(purge))];
         then.append(&mut job.then);
         (self.hasher, self.running) = (hasher, None);
         self.start_next(machine);
@@ -209,7 +209,7 @@ impl Hashing {
         self,
         clock: Clock,
         context: &CompactionContext,
-    ) -> oneshot::Receiver<(CompactionHasher, Sweep)> {
+    ) -> oneshot::Receiver<(CompactionHasher, Purge)> {
         let (responder, result) = oneshot::channel();
         // Shared, because a thread that cannot be started drops its job.
         let work = Arc::new(Mutex::new(Some((self, responder))));
@@ -245,7 +245,7 @@ impl Hashing {
 
     /// Drops the view before the caller reports the result, because the member may stop and release
     /// its database then.
-    fn run(mut self, rest: &dyn Fn(), is_wanted: impl Fn() -> bool) -> (CompactionHasher, Sweep) {
+    fn run(mut self, rest: &dyn Fn(), is_wanted: impl Fn() -> bool) -> (CompactionHasher, Purge) {
         let mut removed = Vec::with_capacity(self.removed.iter().map(Vec::len).sum());
         removed.extend(self.removed.into_iter().flatten());
         removed.sort_unstable();
@@ -275,13 +275,13 @@ impl Hashing {
             }
             None
         });
-        let sweep = Sweep {
+        let purge = Purge {
             revision,
             removed,
             hash,
             began: self.began,
         };
-        (self.hasher, sweep)
+        (self.hasher, purge)
     }
 }
 

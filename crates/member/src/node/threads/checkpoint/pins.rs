@@ -57,7 +57,7 @@ impl Room {
     }
 }
 
-/// The state from before a sweep.
+/// The state from before a purge.
 struct Retention<Records> {
     /// The revision of that compaction.
     compacted: i64,
@@ -307,7 +307,7 @@ mod tests {
         }
     }
 
-    /// Reads begin, are planned and end, while compactions are swept from a database that lags
+    /// Reads begin, are planned and end, while compactions are purged from a database that lags
     /// behind.
     #[test]
     fn a_read_keeps_its_records_and_nothing_else_is_retained() {
@@ -315,15 +315,15 @@ mod tests {
         for seed in 0..200 {
             let mut random = SmallRng::seed_from_u64(seed);
             let (mut pins, mut needs) = (Pins::new(), Vec::new());
-            let (mut current, mut durable, mut swept) = (1, 1, 0);
-            // The compaction and the last durable revision of each sweep.
-            let mut sweeps: Vec<(i64, i64)> = Vec::new();
+            let (mut current, mut durable, mut purged) = (1, 1, 0);
+            // The compaction and the last durable revision of each purge.
+            let mut purges: Vec<(i64, i64)> = Vec::new();
             for _ in 0..200 {
                 match random.random_range(0..6) {
                     0 => current += random.random_range(1..4),
                     1 => durable = current,
                     2 => needs.push(Need::Records {
-                        oldest: random.random_range(swept..=current),
+                        oldest: random.random_range(purged..=current),
                         newest: i64::MAX,
                     }),
                     3 => {
@@ -332,21 +332,21 @@ mod tests {
                         }
                     }
                     4 if !needs.is_empty() => _ = needs.remove(random.random_range(0..needs.len())),
-                    5 if swept < durable => {
-                        swept = random.random_range(swept + 1..=durable);
-                        if pins.must_retain(&needs, swept) {
-                            pins.retain((), swept, (durable, room(0, 0, 0)));
+                    5 if purged < durable => {
+                        purged = random.random_range(purged + 1..=durable);
+                        if pins.must_retain(&needs, purged) {
+                            pins.retain((), purged, (durable, room(0, 0, 0)));
                         }
-                        sweeps.push((swept, durable));
+                        purges.push((purged, durable));
                     }
                     _ => {}
                 }
                 pins.release_unused(&needs);
                 let mut expected = Vec::new();
                 for (oldest, newest) in pins.spans(&needs) {
-                    // Each later sweep may remove some of its records, until a retention has all of
+                    // Each later purge may remove some of its records, until a retention has all of
                     // them.
-                    let later = Vec::from_iter(sweeps.iter().filter(|it| it.0 > oldest));
+                    let later = Vec::from_iter(purges.iter().filter(|it| it.0 > oldest));
                     let complete = later.iter().position(|it| it.1 >= newest);
                     let later = &later[..complete.map_or(later.len(), |at| at + 1)];
                     needed_two += usize::from(later.len() > 1);
