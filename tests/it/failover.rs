@@ -1,4 +1,4 @@
-//! Death notices and leader priority, with real processes.
+//! Failure hints and leader priority, with real processes.
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -18,8 +18,8 @@ pub(crate) enum FaultKind {
     Split,
     /// The leader is partitioned from the others, sometimes together with one of them.
     IsolateLeader,
-    /// Some members get a death notice for the leader or another running member.
-    FalseDeathNotice,
+    /// Some members get a failure hint for the leader or another running member.
+    FalseFailureHint,
     Clog,
     Freeze,
     StallDisk,
@@ -215,7 +215,7 @@ impl Swarm {
             FaultKind::CrashAll,
             FaultKind::Split,
             FaultKind::IsolateLeader,
-            FaultKind::FalseDeathNotice,
+            FaultKind::FalseFailureHint,
             FaultKind::Clog,
             FaultKind::Freeze,
             FaultKind::StallDisk,

@@ -65,8 +65,8 @@ enum Event {
     Start(u64),
     Crash(u64, u64),
     Stop(u64, u64),
-    /// A death notice about a peer, sent to one incarnation of a member.
-    DeathNotice(u64, u64, u64),
+    /// A failure hint about a peer, sent to one incarnation of a member.
+    FailureHint(u64, u64, u64),
     /// A member stops after its removal by the entry at this index.
     Leave(u64, u64),
     ClientCalls(u64),
@@ -431,7 +431,7 @@ impl World {
             | Event::Stop(id, incarnation)
             | Event::Scrub(id, incarnation)
             | Event::StoreResponse(id, incarnation, ..)
-            | Event::DeathNotice(id, incarnation, _)
+            | Event::FailureHint(id, incarnation, _)
             | Event::MakeSnapshot(id, incarnation, _)
             | Event::ReportSnapshot {
                 sender: id,
@@ -472,9 +472,9 @@ impl World {
             Event::Start(id) => self.start(id),
             Event::Stop(id, _) => self.notify(id, Notice::Stop),
             Event::Crash(id, _) => self.crash(id),
-            Event::DeathNotice(id, ..)
+            Event::FailureHint(id, ..)
                 if self.swarm.implementation(id) == Implementation::Upstream => {}
-            Event::DeathNotice(id, _, dead) => {
+            Event::FailureHint(id, _, dead) => {
                 self.with(id, |up| up.pipeline.inbox().dead(MemberId(dead)))
             }
             Event::Leave(id, index) => self.leave(id, index),

@@ -44,7 +44,7 @@ impl World {
                     self.report_dead(victim, &up);
                 }
             }
-            FaultKind::FalseDeathNotice => {
+            FaultKind::FalseFailureHint => {
                 let dead = self.leader().filter(|_| !self.random.one_in(4));
                 let mut told = up;
                 told.retain(|_| !self.random.one_in(4));
@@ -189,14 +189,14 @@ impl World {
         }
     }
 
-    /// Sends death notices, repeated for a while as the transport does.
+    /// Sends failure hints, repeated for a while as the transport does.
     pub(super) fn report_dead(&mut self, dead: u64, told: &[u64]) {
         for &id in told.iter().filter(|id| **id != dead) {
             let incarnation = self.members[&id].incarnation;
             let first = self.random.between(0, self.net.quality.latency_max);
             for pause in [0, 2, 6, 14, 30, 62] {
                 let time = self.now + first + pause * MILLISECOND;
-                self.at(time, Event::DeathNotice(id, incarnation, dead));
+                self.at(time, Event::FailureHint(id, incarnation, dead));
             }
         }
     }

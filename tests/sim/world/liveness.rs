@@ -161,7 +161,7 @@ impl World {
                 }
             }
         }
-        let (fault, has_notice) = (self.random.between(0, 6), self.random.one_in(2));
+        let (fault, has_hint) = (self.random.between(0, 6), self.random.one_in(2));
         self.note(
             "outsider",
             &[id, fault],
@@ -174,7 +174,7 @@ impl World {
             1 => member.stalled_until[Thread::Wal as usize] = Micros::MAX,
             2 => {
                 self.crash(id);
-                self.report_dead(id, if has_notice { &all } else { &[] });
+                self.report_dead(id, if has_hint { &all } else { &[] });
             }
             _ => {}
         }

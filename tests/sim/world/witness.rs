@@ -16,7 +16,7 @@ use crate::swarm::{FaultKind, Implementation, Swarm};
 const STORE_TIMEOUT: Micros = 2 * SECOND;
 /// Each way. The targets assume a round trip of 50 ms.
 const STORE_LATENCY: Micros = 25 * MILLISECOND;
-/// Time until writes resume after a death notice, and after silence, with the slowest of clocks.
+/// Time until writes resume after a failure hint, and after silence, with the slowest of clocks.
 pub(super) const FAILOVER_MAX: [Micros; 2] = [500 * MILLISECOND, 2 * SECOND];
 /// Time in which a cluster whose members are up becomes redundant.
 pub(super) const RECOVERY_MAX: Micros = 20 * SECOND;
@@ -139,7 +139,7 @@ impl World {
     pub(super) fn fail_for_good(
         &mut self,
         victim: u64,
-        has_notice: bool,
+        has_hint: bool,
         limit: Micros,
     ) -> Result<(), String> {
         let leader = self.leader().ok_or("nobody leads")?;
@@ -149,7 +149,7 @@ impl World {
             leader
         };
         self.lose_power(victim);
-        if has_notice {
+        if has_hint {
             self.report_dead(victim, &[survivor]);
         }
         self.expect_commit(survivor, limit)

@@ -262,7 +262,7 @@ impl<W: Proposer, R> Driver<W, R> {
         }
         let outcome = self.core.step(message);
         // The leader has not failed, so this member was partitioned from it. Without silence, a
-        // death notice has only overtaken the leader's last messages.
+        // failure hint has only overtaken the leader's last messages.
         if was_silent && was_suspected && !self.core.suspects(before) {
             self.forbid_repetitions();
         }

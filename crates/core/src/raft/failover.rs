@@ -1,8 +1,8 @@
 //! What a member knows about failures of the others. `core/failover.rs` acts on it.
 //!
-//! A *death notice* concerns any member and expires after an election timeout. A *suspicion*
+//! A *failure hint* concerns any member and expires after an election timeout. A *suspicion*
 //! concerns the leader of one term, and ends with that leader's next append, heartbeat or snapshot.
-//! Both are hints: they decide when an election starts, and not who may win it.
+//! Both only decide when an election starts, not who may win it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ pub(super) const HEAD_START_TICKS: usize = 2;
 
 #[derive(Default)]
 pub(super) struct Failover {
-    /// Ticks since the last death notice of each member, up to an election timeout.
-    pub(super) deaths: BTreeMap<u64, usize>,
+    /// Ticks since the last failure hint of each member, up to an election timeout.
+    pub(super) hints: BTreeMap<u64, usize>,
     /// Outlives the leader's term, for `Core::suspects`.
     pub(super) suspicion: Option<Suspicion>,
 }

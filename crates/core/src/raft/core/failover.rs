@@ -1,8 +1,8 @@
 //! Replaces a failed leader without waiting for a randomised election timeout (ADR 37).
 //!
-//! A follower has *lost* its leader after a death notice, or after an election timeout of silence.
+//! A follower has *lost* its leader after a failure hint, or after an election timeout of silence.
 //! It then *polls* the other voters with pre-vote requests, but remains a follower, so a false
-//! notice changes nothing that clients can see. Only voters that have also lost the leader respond,
+//! hint changes nothing that clients can see. Only voters that have also lost the leader respond,
 //! and only to a member that outranks them, so the vote rarely splits. With a quorum it campaigns.
 //! Raft's own timeout keeps running, and ends all of this.
 
@@ -19,12 +19,12 @@ use crate::raft::output::{Role, SoftState};
 const SUPPORT_TICKS: usize = 2;
 
 impl Core {
-    /// A death notice: all connections with this member are closed, and it refuses new ones. The
-    /// notice may be false, and must be repeated while it holds.
+    /// A failure hint: all connections with this member are closed, and it refuses new ones. The
+    /// hint may be false, and must be repeated while it holds.
     pub fn report_dead(&mut self, id: u64) {
         self.report_unreachable(id);
-        self.failover.deaths.insert(id, 0);
-        self.witness_hears_of_death(id);
+        self.failover.hints.insert(id, 0);
+        self.witness_hears_of_failure(id);
         if id == self.node.leader()
             && let Some(suspicion) = self.suspect()
         {
@@ -65,7 +65,7 @@ impl Core {
 
     pub(super) fn tick_failover(&mut self) {
         let election_ticks = self.config.election_ticks;
-        self.failover.deaths.retain(|_, ticks| {
+        self.failover.hints.retain(|_, ticks| {
             *ticks += 1;
             *ticks <= election_ticks
         });
@@ -97,7 +97,7 @@ impl Core {
         }
         // If the others seemed dead as well, the fault is more likely in a proxy or firewall that
         // they share.
-        let is_alive = |id: &u64| !self.failover.deaths.contains_key(id);
+        let is_alive = |id: &u64| !self.failover.hints.contains_key(id);
         let alive = node.members().map(|(id, _)| id).filter(is_alive);
         node.election_elapsed() >= self.config.election_ticks
             || (suspicion.is_dead && node.is_quorum(alive))

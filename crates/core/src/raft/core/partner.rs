@@ -88,12 +88,12 @@ impl Core {
         }
         (state.term, state.rejected) = (node.term(), None);
         state.is_alone =
-            state.proxy.has_vote() || self.failover.deaths.keys().any(|id| node.is_voter(*id));
+            state.proxy.has_vote() || self.failover.hints.keys().any(|id| node.is_voter(*id));
         (state.pace, state.led_ticks) = (Pace::default(), 0);
     }
 
-    /// A death notice makes this leader engage at once.
-    pub(super) fn witness_hears_of_death(&mut self, id: u64) {
+    /// A failure hint makes this leader engage at once.
+    pub(super) fn witness_hears_of_failure(&mut self, id: u64) {
         let is_partner = self.witness.is_some() && self.partner() == Some(id);
         if let Some(state) = self.witness.as_mut().filter(|_| is_partner) {
             state.is_alone = true;

@@ -13,7 +13,7 @@ fn kill_leader(trio: &mut Trio, told: &[u64]) {
 }
 
 #[test]
-fn a_dead_leader_is_replaced_without_a_tick_in_any_order_of_notices() {
+fn a_dead_leader_is_replaced_without_a_tick_in_any_order_of_hints() {
     for told in [[2, 3], [3, 2]] {
         for (priorities, next) in [([0, 0, 0], 2), ([0, -1, 0], 3)] {
             let mut trio = Trio::with_priorities(priorities);
@@ -44,7 +44,7 @@ fn a_silent_leader_is_replaced_at_the_election_timeout() {
 }
 
 #[test]
-fn false_notices_at_one_follower_change_nothing() {
+fn false_hints_at_one_follower_change_nothing() {
     for told in [2, 3] {
         let mut trio = Trio::new();
         for id in 0..50 {
@@ -59,7 +59,7 @@ fn false_notices_at_one_follower_change_nothing() {
 }
 
 #[test]
-fn a_notice_ends_with_the_next_message_of_the_leader() {
+fn a_hint_ends_with_the_next_message_of_the_leader() {
     let mut trio = Trio::new();
     trio.at(2).core.report_dead(1);
     trio.pass(1);
@@ -151,7 +151,7 @@ fn a_follower_that_was_out_of_contact_repeats_nothing() {
 }
 
 #[test]
-fn a_death_notice_that_overtakes_the_last_heartbeat_fails_no_write() {
+fn a_failure_hint_that_overtakes_the_last_heartbeat_fails_no_write() {
     let mut trio = Trio::new();
     trio.pass(12);
     trio.at(1).tick();
