@@ -26,7 +26,7 @@ fn a_killed_leader_is_noticed_by_its_connections() {
     let next = wait_for("next leader", || {
         members.iter().find(|member| leads(member))
     });
-    let line = wait_for("poll", || {
+    let line = wait_for("pre-vote round", || {
         let log = next.log();
         log.lines()
             .find(|line| line.contains("is polling the other voters"))

@@ -88,7 +88,7 @@ impl World {
         } else {
             world.partner_of(leader)
         };
-        // Without pre-votes, there are no polls, and an election takes its whole timeout.
+        // Without pre-vote rounds, an election takes its whole timeout.
         let mut limit = 2 * FAILOVER_MAX[1];
         if write_latency > 0 || has_rate_limit {
             // A leader's quorum check may fail before its swap ends, which costs an election and

@@ -358,7 +358,7 @@ impl Core {
         self.node.on_persisted(settled);
         self.backlog.unpersisted.release_through(number);
         self.settle_applied();
-        self.poll();
+        self.request_pre_votes();
         debug_assert!(!is_idle || !self.has_output(), "the write was not awaited");
     }
 

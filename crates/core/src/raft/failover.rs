@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use raft_proto::eraftpb::Message;
 
-/// Raft's own timeout starts this much later than the poll, which would otherwise compete with it.
+/// Raft's own timeout starts this much later than the pre-vote round, which would otherwise compete
+/// with it.
 pub(super) const HEAD_START_TICKS: usize = 2;
 
 #[derive(Default)]
@@ -29,11 +30,11 @@ pub(super) struct Suspicion {
     pub(super) is_dead: bool,
     /// The leader has been removed, so its last messages do not end the suspicion.
     pub(super) is_removed: bool,
-    pub(super) has_polled: bool,
-    /// Whether the poll has been sent since the last tick.
-    pub(super) is_poll_current: bool,
+    pub(super) has_requested_pre_votes: bool,
+    /// Whether pre-votes have been requested since the last tick.
+    pub(super) is_round_current: bool,
     pub(super) grants: BTreeMap<u64, Message>,
-    /// The best member whose poll this one has granted, and the ticks since then.
+    /// The best member whose pre-vote this one has granted, and the ticks since then.
     pub(super) supported: Option<(Rank, usize)>,
 }
 

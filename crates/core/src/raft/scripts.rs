@@ -322,7 +322,7 @@ impl Cluster {
                     }
                 }
                 self.collect(id);
-                // It has polled with each of the last ticks.
+                // It has requested pre-votes with each of the last ticks.
                 let mut messages = Vec::from(std::mem::take(&mut self.network));
                 messages.dedup();
                 self.network = messages.into();

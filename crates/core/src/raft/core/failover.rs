@@ -1,7 +1,7 @@
 //! Replaces a failed leader without waiting for a randomised election timeout (ADR 37).
 //!
 //! A follower has *lost* its leader after a failure hint, or after an election timeout of silence.
-//! It then *polls* the other voters with pre-vote requests, but remains a follower, so a false
+//! It then holds a *pre-vote round* among the other voters, but remains a follower, so a false
 //! hint changes nothing that clients can see. Only voters that have also lost the leader respond,
 //! and only to a member that outranks them, so the vote rarely splits. With a quorum it campaigns.
 //! Raft's own timeout keeps running, and ends all of this.
@@ -15,7 +15,7 @@ use crate::raft::failover::{Rank, Suspicion};
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{Role, SoftState};
 
-/// How long a member supports another one's poll. Polls are repeated with every tick.
+/// How long a member supports another one's pre-vote round. Rounds are repeated with every tick.
 const SUPPORT_TICKS: usize = 2;
 
 impl Core {
@@ -29,7 +29,7 @@ impl Core {
             && let Some(suspicion) = self.suspect()
         {
             suspicion.is_dead = true;
-            self.poll();
+            self.request_pre_votes();
         }
     }
 
@@ -73,13 +73,13 @@ impl Core {
             self.suspect();
         }
         if let Some(suspicion) = &mut self.failover.suspicion {
-            suspicion.is_poll_current = false;
+            suspicion.is_round_current = false;
             suspicion.supported.take_if(|(_, ticks)| {
                 *ticks += 1;
                 *ticks > SUPPORT_TICKS
             });
         }
-        self.poll();
+        self.request_pre_votes();
     }
 
     pub(super) fn has_lost_leader(&self) -> bool {
@@ -103,7 +103,7 @@ impl Core {
             || (suspicion.is_dead && node.is_quorum(alive))
     }
 
-    fn can_poll(&self) -> bool {
+    fn can_request_pre_votes(&self) -> bool {
         self.node.is_promotable() && self.can_campaign() && !self.is_leaving
     }
 
@@ -117,9 +117,9 @@ impl Core {
         }
     }
 
-    /// Polls the other voters if that is due, and campaigns once a quorum has agreed.
-    pub(super) fn poll(&mut self) {
-        if !self.has_lost_leader() || !self.can_poll() {
+    /// Requests pre-votes if that is due, and campaigns once a quorum has agreed.
+    pub(super) fn request_pre_votes(&mut self) {
+        if !self.has_lost_leader() || !self.can_request_pre_votes() {
             return;
         }
         let (rank, node) = (self.rank(), &mut self.node);
@@ -133,10 +133,10 @@ impl Core {
             node.campaign(grants.into_values());
             return self.settle_election_timeout();
         }
-        if std::mem::replace(&mut suspicion.is_poll_current, true) {
+        if std::mem::replace(&mut suspicion.is_round_current, true) {
             return;
         }
-        if !std::mem::replace(&mut suspicion.has_polled, true) {
+        if !std::mem::replace(&mut suspicion.has_requested_pre_votes, true) {
             let cause = if suspicion.is_dead {
                 "refuses connections"
             } else {
@@ -186,7 +186,7 @@ impl Core {
                 {
                     suspicion.grants.insert(message.from, message.clone());
                 }
-                self.poll();
+                self.request_pre_votes();
                 false
             }
             _ => true,
@@ -212,24 +212,24 @@ impl Core {
         }
     }
 
-    /// Decides between another member's poll and this one's own.
+    /// Decides between another member's pre-vote round and this one's own.
     fn supports(&mut self, other: Rank) -> bool {
-        let (own, can_poll) = (self.rank(), self.can_poll());
+        let (own, can_request_pre_votes) = (self.rank(), self.can_request_pre_votes());
         let Some(suspicion) = &mut self.failover.suspicion else {
             return false;
         };
         let has_log = (other.log_term, other.index) >= (own.log_term, own.index);
         let is_best = match suspicion.supported {
             Some((best, _)) => other >= best,
-            None => other > own || (has_log && !can_poll),
+            None => other > own || (has_log && !can_request_pre_votes),
         };
         if is_best {
             suspicion.supported = Some((other, 0));
             suspicion.grants.clear();
         } else {
-            // It may have ignored this member's poll because it had not lost the leader yet.
-            suspicion.is_poll_current = false;
-            self.poll();
+            // It may have ignored this member's request because it had not lost the leader yet.
+            suspicion.is_round_current = false;
+            self.request_pre_votes();
         }
         is_best
     }
