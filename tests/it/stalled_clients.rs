@@ -93,7 +93,7 @@ fn stalled_watchers_give_up_their_buffers_and_catch_up_later() {
             put(&writer, number, 1_000_000).await;
             assert_eq!(revisions(&mut healthy, 1).await, [number as i64 + 2]);
         }
-        etcd_harness::until("a retraction", || reclaimed(member, "retract"));
+        etcd_harness::until("an eviction", || reclaimed(member, "retract"));
         let clients = http::exchange(
             &member.endpoint,
             "POST /v3/inspection/clients HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}",

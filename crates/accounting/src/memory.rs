@@ -32,7 +32,7 @@ const SILENT_TICKS_MIN: u32 = 180;
 type UserOrHost = (Option<Arc<str>>, Source);
 type MemoryState = Budget<UserOrHost, Connection, Owner>;
 
-/// Cancels a call, or retracts a watch buffer. It is called without a lock.
+/// Cancels a call, or evicts a watch buffer. It is called without a lock.
 pub type Reclaimer = Arc<dyn Fn() + Send + Sync>;
 
 /// The memory budget's view of a call.
@@ -139,10 +139,10 @@ impl Memory {
         self: &Arc<Self>,
         call: Arc<dyn Claimant>,
         (bytes, all): (u64, &Footprint),
-        retract: Reclaimer,
+        evict: Reclaimer,
     ) -> Reservation {
         self.live_events.get_or_init(|| all.clone());
-        let (holder, owner) = (holder(&*call), Owner::new(call, retract));
+        let (holder, owner) = (holder(&*call), Owner::new(call, evict));
         let id = self.budget.lock().register_events(holder, bytes, owner);
         Reservation(Some((self.clone(), id)))
     }
@@ -176,7 +176,7 @@ impl Memory {
         }
         for (call, reclaimer, reclaim) in reclaims {
             match reclaim {
-                Reclaim::Retract | Reclaim::Cancel => reclaimer(),
+                Reclaim::Evict | Reclaim::Cancel => reclaimer(),
                 Reclaim::Disconnect => call.connection().close(),
             }
             self.record_exhaustion();
@@ -198,7 +198,7 @@ fn holder(call: &dyn Claimant) -> Holder<UserOrHost, Connection> {
 
 fn log_reclaim(call: &dyn Claimant, reclaim: Reclaim, limit: &RateLimit<String>) {
     let action = match reclaim {
-        Reclaim::Retract => "retract",
+        Reclaim::Evict => "retract",
         Reclaim::Cancel => "cancel",
         Reclaim::Disconnect => "disconnect",
     };

@@ -251,31 +251,22 @@ impl Meter {
         }
     }
 
-    /// Makes live events subject to retraction while `all` of them exceed the overflow. They never
+    /// Makes live events subject to eviction while `all` of them exceed the overflow. They never
     /// wait for memory.
-    pub fn register_events(
-        &self,
-        bytes: usize,
-        all: &Footprint,
-        retract: &Reclaimer,
-    ) -> Reservation {
+    pub fn register_events(&self, bytes: usize, all: &Footprint, evict: &Reclaimer) -> Reservation {
         self.0.as_ref().map_or_else(Reservation::default, |call| {
-            (call.clients.memory).register_events(
-                call.clone(),
-                (bytes as u64, all),
-                retract.clone(),
-            )
+            (call.clients.memory).register_events(call.clone(), (bytes as u64, all), evict.clone())
         })
     }
 
-    pub fn try_reserve_events(&self, bytes: usize, retract: &Reclaimer) -> Option<Reservation> {
-        self.try_reserve(Purpose::Events, bytes, retract.clone())
+    pub fn try_reserve_events(&self, bytes: usize, evict: &Reclaimer) -> Option<Reservation> {
+        self.try_reserve(Purpose::Events, bytes, evict.clone())
     }
 
     /// Reserves memory for watch events, which stay in the history meanwhile. After the timeout
     /// they are sent without a share, since a watch must not fail.
-    pub async fn reserve_events(self, bytes: usize, retract: Reclaimer) -> Reservation {
-        let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, retract);
+    pub async fn reserve_events(self, bytes: usize, evict: Reclaimer) -> Reservation {
+        let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, evict);
         if let Some(granted) = granted
             && self.await_memory(granted).await.is_err()
         {

@@ -24,7 +24,7 @@ const OVERDRAFT_TICKS: u32 = 3;
 const STARVED_TICKS: u32 = 8;
 /// While memory is short: how long a watch stream may stall, and how long events may stay in its
 /// buffer in any case.
-const RETRACT_TICKS: u32 = 4;
+const EVICT_TICKS: u32 = 4;
 const BUFFERED_TICKS_MAX: u32 = 60;
 /// How long a call may stall while only its own connection waits, and how long in any case.
 const STALL_FOR_OWN_TICKS: u32 = 60;
@@ -36,7 +36,7 @@ const DISCONNECT_TICKS: u32 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reclaim {
     /// Drop the watch buffer. Its share is already free.
-    Retract,
+    Evict,
     Cancel,
     Disconnect,
 }
@@ -123,7 +123,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         self.insert(id, flow, (bytes, Stage::Waiting), owner)
     }
 
-    /// Makes a stream's live events subject to retraction. Their memory is part of
+    /// Makes a stream's live events subject to eviction. Their memory is part of
     /// [`Budget::set_live_bytes`].
     pub fn register_events(&mut self, holder: Holder<G, C>, bytes: u64, owner: T) -> ShareId {
         self.sequence += 1;
@@ -326,7 +326,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         if is_planted(Fault::KeepStalledMemory) {
             return false;
         }
-        self.retract(&mut reclaim);
+        self.evict(&mut reclaim);
         if self.waiting.is_empty() {
             return false;
         }
@@ -386,14 +386,14 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
     }
 
     /// Frees the buffers of watch streams that do not keep up, if their memory is short.
-    fn retract(&mut self, mut reclaim: impl FnMut(&T, Reclaim)) {
-        let mut retracted = Vec::new();
-        // Events that are being sent cannot be retracted, and must not cost other streams theirs.
+    fn evict(&mut self, mut reclaim: impl FnMut(&T, Reclaim)) {
+        let mut evicted = Vec::new();
+        // Events that are being sent cannot be evicted, and must not cost other streams theirs.
         // Nor may slow calls take all room.
         let live = self.shares.values().filter(|it| it.stage == Stage::Live);
-        let retractable_bytes = self.live_bytes.min(live.map(|it| it.bytes).sum());
+        let evictable_bytes = self.live_bytes.min(live.map(|it| it.bytes).sum());
         let Pool { used, total, .. } = self.overflow;
-        let is_overdrawn = retractable_bytes + used.min(total / 2) > total;
+        let is_overdrawn = evictable_bytes + used.min(total / 2) > total;
         let is_budget_short = self.is_budget_short();
         for (id, share) in &self.shares {
             let (is_short, stall_ticks) = match share.stage {
@@ -404,12 +404,12 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
                 Stage::InOverflow => (!self.waiting.is_empty(), share.stall.ticks),
             };
             let holds = is_short && share.flow.1 == Purpose::Events && share.bytes > 0;
-            if holds && (stall_ticks >= RETRACT_TICKS || share.ticks >= BUFFERED_TICKS_MAX) {
-                retracted.push(*id);
-                reclaim(&share.owner, Reclaim::Retract);
+            if holds && (stall_ticks >= EVICT_TICKS || share.ticks >= BUFFERED_TICKS_MAX) {
+                evicted.push(*id);
+                reclaim(&share.owner, Reclaim::Evict);
             }
         }
-        retracted.into_iter().for_each(|id| self.shrink(id, 0));
+        evicted.into_iter().for_each(|id| self.shrink(id, 0));
     }
 
     fn reclaim(&mut self, mut reclaim: impl FnMut(&T, Reclaim)) {

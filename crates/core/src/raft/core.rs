@@ -300,8 +300,9 @@ impl Core {
             self.defer(message)
         } else if self.is_commit_notification(&message) {
             let stepped = self.node.step(message);
-            self.node
-                .retract_if(|it| it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject);
+            self.node.drop_last_message_if(|it| {
+                it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject
+            });
             stepped
         } else {
             self.node.step(message)

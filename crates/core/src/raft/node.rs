@@ -303,7 +303,10 @@ impl RaftAdapter {
 
     /// Drops the latest queued message, which after an append is the response. Returns whether it
     /// did.
-    pub(super) fn retract_if(&mut self, is_unwanted: impl FnOnce(&Message) -> bool) -> bool {
+    pub(super) fn drop_last_message_if(
+        &mut self,
+        is_unwanted: impl FnOnce(&Message) -> bool,
+    ) -> bool {
         self.raw.raft.msgs.pop_if(|it| is_unwanted(it)).is_some()
     }
 

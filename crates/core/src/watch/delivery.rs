@@ -280,8 +280,8 @@ impl Delivery {
                 .sum::<usize>()
     }
 
-    /// Whether [`super::Hub::retract`] can retract it.
-    pub fn is_retractable(&self) -> bool {
+    /// Whether [`super::Hub::evict`] can evict it.
+    pub fn is_evictable(&self) -> bool {
         matches!(self, Self::Events(_) | Self::Progress { .. })
     }
 

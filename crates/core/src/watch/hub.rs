@@ -406,9 +406,9 @@ impl Hub {
         self.mark_ready(id.0);
     }
 
-    /// Retracts those of the last deliveries of a stream that are retractable. Their watchers catch
+    /// Evicts those of the last deliveries of a stream that are evictable. Their watchers catch
     /// up from history after [`Hub::drained`], unless one of the other deliveries has ended them.
-    pub fn retract(&mut self, id: StreamId, deliveries: &[Delivery]) {
+    pub fn evict(&mut self, id: StreamId, deliveries: &[Delivery]) {
         let Some(stream) = self.streams.get_mut(id.0 as usize) else {
             return;
         };

@@ -7,14 +7,14 @@
 //! A watcher is either *synced* (it has everything up to the hub's revision, and receives live
 //! changes) or *unsynced* (its changes from [`Watcher::next`] on are read from history by
 //! [`Hub::catch_up`]). `next` alone ensures that it receives each change exactly once, so
-//! deliveries that have not been sent can be retracted ([`Hub::retract`]).
+//! deliveries that have not been sent can be evicted ([`Hub::evict`]).
 //!
 //! # Overload
 //!
 //! History is not free: an unsynced watcher waits, and a compaction cancels it. Hence (ADR 58):
 //! - **A stream pays for its own events.** A delivery retains at most twice their size.
 //! - **Only a stream that does not read falls behind.** A synced watcher becomes unsynced only if
-//!   its stream's queue is full ([`Outbox::try_send`]) or retracted, or the database is replaced.
+//!   its stream's queue is full ([`Outbox::try_send`]) or evicted, or the database is replaced.
 //!   Live events never wait for memory, and history has limits of its own
 //!   ([`Outbox::try_send_history`]).
 //! - **It then costs nothing until it reads.** Unsynced watchers are not in the index of live

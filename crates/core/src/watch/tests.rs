@@ -398,7 +398,7 @@ enum Step {
     Progress(usize),
     Interval(usize),
     Take(usize, usize),
-    Retract(usize),
+    Evict(usize),
     CatchUp,
     /// The halves of a step whose read runs on another thread.
     BeginCatchUp,
@@ -445,7 +445,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => stream().prop_map(Step::Progress),
         1 => stream().prop_map(Step::Interval),
         4 => (stream(), 0usize..6).prop_map(|(stream, count)| Step::Take(stream, count)),
-        2 => stream().prop_map(Step::Retract),
+        2 => stream().prop_map(Step::Evict),
         3 => Just(Step::CatchUp),
         2 => Just(Step::BeginCatchUp),
         2 => (0usize..3).prop_map(Step::FinishCatchUp),
@@ -500,10 +500,10 @@ proptest! {
                     let (read, view) = reads.remove(at % reads.len());
                     hub.finish_catch_up(read.run(&view), &past.view(), queues).unwrap();
                 }
-                Step::Retract(stream) => {
+                Step::Evict(stream) => {
                     let queue = queues.queues.entry(streams[stream]).or_default();
-                    hub.retract(streams[stream], queue.make_contiguous());
-                    queue.retain(|it| !it.is_retractable());
+                    hub.evict(streams[stream], queue.make_contiguous());
+                    queue.retain(|it| !it.is_evictable());
                     queues.rejected.insert(streams[stream]);
                 }
                 Step::CatchUp => hub.catch_up(&past.view(), queues).unwrap(),

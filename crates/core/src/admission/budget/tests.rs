@@ -11,8 +11,8 @@ const TOTAL: u64 = 800;
 /// Connections below [`NEIGHBOURS`] share a group; each of the others has its own.
 const CONNECTIONS: usize = 10;
 const NEIGHBOURS: usize = 8;
-/// Paused watchers may each take a turn before they are retracted.
-const WAIT_TICKS_MAX: u32 = CONNECTIONS as u32 * RETRACT_TICKS;
+/// Paused watchers may each take a turn before they are evicted.
+const WAIT_TICKS_MAX: u32 = CONNECTIONS as u32 * EVICT_TICKS;
 
 fn holder(connection: usize) -> Holder<usize, usize> {
     let group = if connection < NEIGHBOURS {
@@ -136,13 +136,12 @@ impl Model {
         for (connection, reclaim) in reclaims {
             prop_assert!(is_wanted, "memory was not short");
             prop_assert!(
-                stopped[connection].is_some()
-                    || reclaim == Reclaim::Retract && !healthy[connection],
+                stopped[connection].is_some() || reclaim == Reclaim::Evict && !healthy[connection],
                 "{reclaim:?} hits a client that reads"
             );
             let ends = |id: &&ShareId| match (&self.budget.shares[*id], reclaim) {
                 (share, _) if share.owner != connection => false,
-                (_, Reclaim::Retract) => false,
+                (_, Reclaim::Evict) => false,
                 (share, Reclaim::Cancel) => {
                     share.cancelled.is_some() && stopped[connection] == Some(false)
                 }

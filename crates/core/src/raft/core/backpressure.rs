@@ -48,7 +48,7 @@ impl Core {
         if self.node.role() != Role::Follower
             || !self
                 .node
-                .retract_if(|response| response.reject || !entries.is_empty())
+                .drop_last_message_if(|response| response.reject || !entries.is_empty())
         {
             return Ok(());
         }

@@ -105,7 +105,7 @@ fn an_append_queues_one_response_after_other_messages_which_stay_unchanged() {
     for (previous, is_rejected) in [((1, 1), false), ((5, 1), true), ((0, 0), false)] {
         node.send([message(MsgPropose, 1)]);
         step(&mut node, append(1, previous, &[], 1));
-        assert!(node.retract_if(|it| it.reject == is_rejected));
+        assert!(node.drop_last_message_if(|it| it.reject == is_rejected));
         assert!(node.has_ready());
         assert_eq!(sync(&mut node).messages, [message(MsgPropose, 1)]);
     }

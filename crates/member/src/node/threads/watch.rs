@@ -199,7 +199,7 @@ impl WatchStage {
             let (mut fields, mut unread) = (events.fields.to_vec(), events.unread);
             let mut step = move || {
                 let _until_the_end = &need;
-                // Stop if all deliveries of these events have been retracted or dropped.
+                // Stop if all deliveries of these events have been evicted or dropped.
                 let Some(completion) = completion.upgrade() else {
                     return false;
                 };
@@ -246,7 +246,7 @@ impl WatchStage {
             Request::Progress => self.hub.progress(id, &mut self.outboxes),
             Request::Interval => self.hub.progress_interval(id, &mut self.outboxes),
             Request::Drained => self.hub.drained(id, &mut self.outboxes),
-            Request::Retract => {
+            Request::Evict => {
                 // The stream may have been closed since, and its ID reused.
                 let is_open = self
                     .outboxes
@@ -258,7 +258,7 @@ impl WatchStage {
                     Vec::new()
                 };
                 if !deliveries.is_empty() {
-                    self.hub.retract(id, &deliveries);
+                    self.hub.evict(id, &deliveries);
                 }
             }
             Request::Close => {

@@ -1,7 +1,7 @@
 //! The deliveries that wait for one watch stream, and their share of the memory budget.
 //!
 //! A live delivery never waits for memory: it exists once for all streams that get the same, and a
-//! queue holds a pointer to it. A stream has one share for all of them, which the budget retracts
+//! queue holds a pointer to it. A stream has one share for all of them, which the budget evicts
 //! if the stream stalls while all live events exceed their limit. A delivery from history needs a
 //! share first; otherwise it is rejected, and read again. Both kinds have the queue's limits to
 //! themselves, so that neither starves the other.
@@ -48,7 +48,7 @@ pub(crate) struct Queue {
     pub(crate) meter: Meter,
     footprint: Footprint,
     /// Asks the hub to call [`Queue::take_back`].
-    retract: Reclaimer,
+    evict: Reclaimer,
     state: Mutex<QueueState>,
 }
 
@@ -177,19 +177,19 @@ impl Queue {
         meter: Meter,
         deliveries_max: usize,
         footprint: Footprint,
-        retract: Reclaimer,
+        evict: Reclaimer,
     ) -> Self {
         Self {
             meter,
             deliveries_max,
             footprint,
-            retract,
+            evict,
             id: AtomicU32::new(u32::MAX),
             state: Mutex::default(),
         }
     }
 
-    /// Takes the next delivery, which cannot be retracted then.
+    /// Takes the next delivery, which cannot be evicted then.
     pub(crate) fn take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut state = self.state.lock();
         (state.taken_memory, state.awaits_turn) = (None, false);
@@ -241,7 +241,7 @@ impl Queue {
                 *share = Some(LiveShare {
                     reservation: self
                         .meter
-                        .register_events(bytes, &self.footprint, &self.retract),
+                        .register_events(bytes, &self.footprint, &self.evict),
                     bytes,
                     deliveries_left: count,
                     _footprint: self.footprint.count(own_bytes),
@@ -254,11 +254,7 @@ impl Queue {
     fn poll_memory(&self, state: &mut QueueState, cx: &mut Context<'_>) {
         let has_history = state.history.count > 0;
         if let Some(bytes) = state.needed_bytes.take_if(|_| !has_history) {
-            let reserve = || {
-                self.meter
-                    .clone()
-                    .reserve_events(bytes, self.retract.clone())
-            };
+            let reserve = || self.meter.clone().reserve_events(bytes, self.evict.clone());
             state.reserving.get_or_insert_with(|| Box::pin(reserve()));
         }
         if let Some(Poll::Ready(memory)) = (state.reserving.as_mut()).map(|it| it.as_mut().poll(cx))
@@ -267,19 +263,19 @@ impl Queue {
         }
     }
 
-    /// Removes the deliveries that can be retracted. Returns them among copies of the others,
+    /// Removes the deliveries that can be evicted. Returns them among copies of the others,
     /// unless there were none.
     pub(crate) fn take_back(&self) -> Vec<Delivery> {
         let mut state = self.state.lock();
         // An idle stream waits for the disk, and would never get an event if that read were started
         // again.
         let awaited = usize::from(state.is_idle).min(state.deliveries.len());
-        if !(state.deliveries.range(awaited..)).any(|it| it.delivery.is_retractable()) {
+        if !(state.deliveries.range(awaited..)).any(|it| it.delivery.is_evictable()) {
             return Vec::new();
         }
         let mut all = Vec::with_capacity(state.deliveries.len());
         for queued in state.deliveries.split_off(awaited) {
-            if queued.delivery.is_retractable() {
+            if queued.delivery.is_evictable() {
                 state.subtract(&queued);
                 all.push(queued.into_delivery().0);
             } else {
@@ -362,7 +358,7 @@ impl Queue {
         let is_large = queued.bytes > HISTORY_UNCOUNTED_MAX;
         if is_large || has_history && state.history.bytes + queued.bytes > BYTES_UNCOUNTED_MAX {
             let bytes = queued.bytes + SHARE_BYTES;
-            queued.memory = credit.or_else(|| self.meter.try_reserve_events(bytes, &self.retract));
+            queued.memory = credit.or_else(|| self.meter.try_reserve_events(bytes, &self.evict));
             if queued.memory.is_none() {
                 (state.rejected, state.needed_bytes) = (true, is_large.then_some(bytes));
                 wake(state);
@@ -468,8 +464,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_retraction_leaves_the_delivery_that_an_idle_stream_waits_for() {
-        for (is_idle, retracted) in [(true, 1), (false, 2)] {
+    fn an_eviction_leaves_the_delivery_that_an_idle_stream_waits_for() {
+        for (is_idle, evicted) in [(true, 1), (false, 2)] {
             let stream = Queue::new(Meter::default(), 9, Footprint::default(), Arc::new(|| ()));
             for revision in [1, 2] {
                 let completion = Some(Completion::default());
@@ -483,7 +479,7 @@ mod tests {
                 let taken = stream.take(&mut Context::from_waker(Waker::noop()));
                 assert!(taken.is_pending());
             }
-            assert_eq!(stream.take_back().len(), retracted);
+            assert_eq!(stream.take_back().len(), evicted);
         }
     }
 }

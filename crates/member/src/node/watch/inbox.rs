@@ -54,7 +54,7 @@ pub(crate) enum Request {
     /// The queue has room again.
     Drained,
     /// The memory of the queue has been reclaimed.
-    Retract,
+    Evict,
     Close,
 }
 
@@ -121,16 +121,16 @@ impl Inbox {
     pub(crate) fn open(self: &Arc<Self>, meter: Meter) -> Arc<Queue> {
         let queue = Arc::new_cyclic(|queue: &Weak<Queue>| {
             let (inbox, queue) = (Arc::downgrade(self), queue.clone());
-            let retract = move || {
+            let evict = move || {
                 if let Some((inbox, queue)) = inbox.upgrade().zip(queue.upgrade()) {
-                    inbox.request(&queue, Request::Retract);
+                    inbox.request(&queue, Request::Evict);
                 }
             };
             Queue::new(
                 meter,
                 self.limits.deliveries,
                 self.footprint.clone(),
-                Arc::new(retract),
+                Arc::new(evict),
             )
         });
         self.request(&queue, Request::Open);
