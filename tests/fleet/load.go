@@ -12,7 +12,7 @@ import (
 
 const (
 	requestTimeout = 10 * time.Second
-	// A request that could not be sent for this long has failed. A longer backlog would prolong an overload.
+	// A request that could not be sent for this long has failed. A longer queue would prolong an overload.
 	sendDelayMax = time.Second
 	// Requests are due at multiples of this.
 	tickInterval   = time.Millisecond
@@ -31,7 +31,7 @@ var noise = sync.OnceValue(func() []byte {
 	return buffer
 })
 
-// schedule is a series of requests at a fixed rate. Its backlog is only a number.
+// schedule is a series of requests at a fixed rate. The overdue ones are only counted.
 type schedule struct {
 	perSecond float64
 	isGet     bool

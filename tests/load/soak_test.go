@@ -142,7 +142,7 @@ type observed struct {
 	*member
 	name, metricsPage string
 	series            map[string][]float64
-	// The lowest values of this window: a leak lifts them, but a backlog on a busy machine does not.
+	// The lowest values of this window: a leak lifts them, but queued work on a busy machine does not.
 	floors map[string]float64
 	cpu    float64
 }

@@ -42,7 +42,7 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::KeepIdAfterLogCorruption => ("durable:", 3),
         Fault::RebuildDropsLog => ("durable:", 5),
         Fault::ConfigureAfterSnapshot => ("configuration:", 20),
-        Fault::OvertakeBacklog => ("invariant violated: entry", 4),
+        Fault::OvertakeUnsent => ("invariant violated: entry", 4),
         Fault::OutdatedCheckpointRecord => ("in between are missing", 14),
         Fault::StaleRole => ("role:", 9),
         Fault::StaleLeaseZones => ("lease permissions:", 114),

@@ -86,7 +86,7 @@ pub(crate) struct Swarm {
     pub(crate) catch_up_entries: u64,
     pub(crate) catch_up_bytes: u64,
     pub(crate) lag_bytes_max: u64,
-    pub(crate) backlog_bytes_max: u64,
+    pub(crate) write_queue_bytes_max: u64,
     pub(crate) wal_segment_bytes: u64,
     /// The size of each disk, if it is limited.
     pub(crate) disk_bytes: Option<u64>,
@@ -127,7 +127,7 @@ impl Swarm {
             checkpoint_every: 500,
             catch_up_entries: limits.catch_up_entries,
             catch_up_bytes: limits.catch_up_bytes,
-            backlog_bytes_max: limits.backlog_bytes_max,
+            write_queue_bytes_max: limits.write_queue_bytes_max,
             lag_bytes_max: limits.lag_bytes_max,
             wal_segment_bytes: 4 << 20,
             disk_bytes: None,
@@ -144,7 +144,7 @@ impl Swarm {
         let raft = &mut limits.raft;
         raft.log_bytes_max = self.log_bytes_max;
         raft.catch_up_bytes = self.catch_up_bytes;
-        raft.backlog_bytes_max = self.backlog_bytes_max;
+        raft.write_queue_bytes_max = self.write_queue_bytes_max;
         raft.lag_bytes_max = self.lag_bytes_max;
         raft.message_bytes_max = self.message_bytes_max;
         raft.inflight_messages_max = self.inflight_messages_max;
@@ -278,7 +278,7 @@ impl Swarm {
             inflight_messages_max: some(random, &[1, 4, 256]) as usize,
             fetch_bytes_max: some(random, &[1, 1_000, 20_000]) as usize,
             capacities: std::array::from_fn(|_| some(random, &[1, 3, u64::MAX]) as usize),
-            backlog_bytes_max: some(random, &[0, 5_000, 1 << 30, 1 << 30]),
+            write_queue_bytes_max: some(random, &[0, 5_000, 1 << 30, 1 << 30]),
             shrinks: random.one_in(8),
         }
     }

@@ -42,7 +42,7 @@ pub enum Fault {
     /// Raft adopts the membership of an entry that precedes its latest snapshot.
     ConfigureAfterSnapshot,
     /// Committed entries overtake those that wait for room in the apply queue.
-    OvertakeBacklog,
+    OvertakeUnsent,
     /// The record of an older checkpoint follows that of a snapshot in the WAL, and hides it.
     OutdatedCheckpointRecord,
     /// A snapshot does not update the learner role.
@@ -146,7 +146,7 @@ impl Fault {
     /// Those of the stages and queues of a member.
     pub const OF_PIPELINE: [Self; 6] = [
         Self::ConfigureAfterSnapshot,
-        Self::OvertakeBacklog,
+        Self::OvertakeUnsent,
         Self::OutdatedCheckpointRecord,
         Self::StaleRole,
         Self::StaleLeaseZones,

@@ -49,7 +49,7 @@ impl World {
                 }
             }
         }
-        if thread == Thread::Raft && self.core(id).is_some_and(|it| it.is_backlogged()) {
+        if thread == Thread::Raft && self.core(id).is_some_and(|it| it.is_write_queue_full()) {
             self.reach("backpressure");
         }
         let verdict = match thread {

@@ -134,10 +134,10 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watch<B> {
                 return Poll::Ready(Err(status));
             }
             this.poll_interval(cx);
-            let waiting = this.is_backlogged();
+            let waiting = this.defers_requests();
             this.poll_deliveries(cx, out)?;
             // Sending responses may have made room for requests.
-            if out.is_full() || !waiting || this.is_backlogged() {
+            if out.is_full() || !waiting || this.defers_requests() {
                 return Poll::Pending;
             }
         }
@@ -145,7 +145,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watch<B> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
-    fn is_backlogged(&self) -> bool {
+    fn defers_requests(&self) -> bool {
         self.creates_open >= CREATES_OPEN_MAX || self.forbidden.is_some()
     }
 
@@ -157,7 +157,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 let created = checked.and_then(|(reader, it)| self.stream.try_create(reader, it));
                 self.forbidden = created.err();
             }
-            if self.requests_over || self.is_backlogged() {
+            if self.requests_over || self.defers_requests() {
                 return Poll::Ready(Ok(()));
             }
             match std::task::ready!(self.requests.poll_next::<WatchRequest>(cx)) {

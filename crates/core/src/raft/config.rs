@@ -1,6 +1,6 @@
 //! Settings of a [`Core`](super::Core): identity, timing in ticks, limits.
 
-const BACKLOG_BYTES_MAX: u64 = 256 << 20;
+const WRITE_QUEUE_BYTES_MAX: u64 = 256 << 20;
 
 /// Identity, timing and limits of one member. [`Config::new`] sets etcd's defaults.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct Config {
     pub uncommitted_bytes_max: u64,
     /// Size of the entries that wait for the disk or the state machine, above which a member
     /// accepts no further ones. Any value permits progress.
-    pub backlog_bytes_max: u64,
+    pub write_queue_bytes_max: u64,
     /// Maximum size of committed entries per output, unless it is a single entry.
     pub committed_bytes_max: u64,
     /// Maximum size of applied entries kept in memory for followers that keep up; older ones are
@@ -61,7 +61,7 @@ impl Config {
             message_bytes_max: 1 << 20,
             inflight_messages_max: 512,
             uncommitted_bytes_max: 256 << 20,
-            backlog_bytes_max: BACKLOG_BYTES_MAX,
+            write_queue_bytes_max: WRITE_QUEUE_BYTES_MAX,
             committed_bytes_max: 8 << 20,
             log_bytes_max: 16 << 20,
             catch_up_entries: 5000,

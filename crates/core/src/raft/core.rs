@@ -29,7 +29,6 @@ use raft_proto::eraftpb::{
     ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType,
 };
 
-use super::backlog::{Backlog, Deferred};
 use super::conf_change::{self, ConfChangeRejected};
 use super::config::Config;
 use super::disks::{FollowerDisk, vote_ticks};
@@ -47,6 +46,7 @@ use super::retention::Retention;
 use super::succession::{EXTENSIONS_V1, FENCED, Succession};
 use super::validate::{self, Rejected};
 use super::witness::Witness;
+use super::write_queue::{Deferred, WriteQueue};
 use super::writes::{Writes, is_snapshot};
 use etcd_base::fault::{Fault, is_planted};
 
@@ -81,7 +81,7 @@ pub struct Core {
     /// `None`: the cluster has no witness.
     witness: Option<Box<Witness>>,
     writes: Writes,
-    backlog: Backlog,
+    write_queue: WriteQueue,
     deferred: Option<Box<Deferred>>,
     /// Index of the latest snapshot that `raft` has restored, with its configuration.
     snapshot_index: u64,
@@ -154,7 +154,7 @@ impl Core {
             node,
             lines,
             writes: Writes::new(hard_state.term, on_disk),
-            backlog: Backlog::new(&entries, applied),
+            write_queue: WriteQueue::new(&entries, applied),
             deferred: None,
             snapshot_index: 0,
             withheld: VecDeque::new(),
@@ -184,7 +184,7 @@ impl Core {
         self.settle_election_timeout();
         self.tick_followers();
         self.tick_disks();
-        let is_stalled = self.tick_backlog();
+        let is_stalled = self.tick_write_queue();
         self.preference.has_stalled |= is_stalled;
         if self.is_leaving || is_stalled {
             self.transfer_to_any();
@@ -261,7 +261,7 @@ impl Core {
             }
             message.term = 0;
             self.can_propose().map_err(Rejected::Proposal)?;
-            if self.is_backlogged_leader() {
+            if self.leads_with_full_write_queue() {
                 return Err(Rejected::Proposal(ProposalRejected::TooLarge));
             }
             if self.is_stranding(&message) {
@@ -357,7 +357,7 @@ impl Core {
             number
         };
         self.node.on_persisted(settled);
-        self.backlog.unpersisted.release_through(number);
+        self.write_queue.unpersisted.release_through(number);
         self.settle_applied();
         self.request_pre_votes();
         debug_assert!(!is_idle || !self.has_output(), "the write was not awaited");
@@ -366,7 +366,7 @@ impl Core {
     /// Confirms that the state machine has applied entries up to and including this index.
     pub fn applied(&mut self, index: u64) {
         self.applied = self.applied.max(index);
-        self.backlog.unapplied.release_through(index);
+        self.write_queue.unapplied.release_through(index);
         self.settle_applied();
     }
 
@@ -527,7 +527,7 @@ impl Core {
             output.committed = self.take_deliverable(Vec::new());
         }
         if let Some(write) = &output.write {
-            self.backlog.add(write);
+            self.write_queue.add(write);
         }
         let view = self.read_view();
         self.reads.settle(&view);

@@ -33,8 +33,8 @@ const WRITES_MAX: usize = 256;
 /// Maximum number of entries between commit and apply, and of proposals waiting for the log; as in
 /// etcd, further ones are rejected.
 const APPLY_GAP_MAX: u64 = 5000;
-/// Maximum size of other members' proposals that wait for a leader or its backlog. Further ones are
-/// dropped, and their callers time out.
+/// Maximum size of other members' proposals that wait for a leader, or for room in its write queue.
+/// Further ones are dropped, and their callers time out.
 const FORWARDED_BYTES_MAX: usize = 64 << 20;
 
 /// Work for the owner of the driver. Every part may be empty.
@@ -192,7 +192,7 @@ impl<W: Proposer, R> Driver<W, R> {
 
     fn expire(&mut self) {
         self.pending.expire(self.now, &mut self.rejected);
-        let reason = if self.core.is_backlogged_leader() {
+        let reason = if self.core.leads_with_full_write_queue() {
             RequestRejected::TooMany
         } else {
             RequestRejected::NoLeader
@@ -237,7 +237,7 @@ impl<W: Proposer, R> Driver<W, R> {
             self.core.transfer_before_removal(&message);
         }
         let is_queued = is_proposal
-            && (self.core.is_backlogged_leader()
+            && (self.core.leads_with_full_write_queue()
                 || self.next_forwarded().is_some()
                 || self.is_stalled && self.has_own_up_to(self.accepted));
         let is_early = is_queued || is_proposal && !self.core.can_take(&message);
@@ -292,7 +292,7 @@ impl<W: Proposer, R> Driver<W, R> {
     }
 
     fn has_room(&self) -> bool {
-        self.core.writes_in_flight() < WRITES_MAX && !self.core.is_backlogged_leader()
+        self.core.writes_in_flight() < WRITES_MAX && !self.core.leads_with_full_write_queue()
     }
 
     fn has_leader(&self) -> bool {
@@ -310,7 +310,7 @@ impl<W: Proposer, R> Driver<W, R> {
             return;
         }
         let mut early = Vec::new();
-        while !self.core.is_backlogged_leader()
+        while !self.core.leads_with_full_write_queue()
             && self
                 .forwarded
                 .front()

@@ -37,7 +37,7 @@ impl Member {
         let config = Config {
             pre_vote: case.is_multiple_of(2),
             log_bytes_max: 0,
-            backlog_bytes_max: [0, 2000, 1 << 20][(case / SITUATIONS % 3) as usize],
+            write_queue_bytes_max: [0, 2000, 1 << 20][(case / SITUATIONS % 3) as usize],
             catch_up_entries: kept,
             catch_up_bytes: kept,
             lag_bytes_max: kept,

@@ -56,7 +56,6 @@
 //! Joint consensus (etcd never uses it, and such entries are rejected), clock-based leases,
 //! `raft`'s own priorities (they reject votes; see `core/preference.rs`), `request_snapshot`.
 
-mod backlog;
 mod conf_change;
 mod config;
 mod core;
@@ -79,6 +78,7 @@ mod retention;
 mod succession;
 mod validate;
 mod witness;
+mod write_queue;
 mod writes;
 
 #[cfg(test)]

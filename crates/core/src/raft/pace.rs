@@ -2,8 +2,8 @@
 //!
 //! An engaged leader needs no follower, so on a slow link it would never have a second copy again.
 //! While the follower makes progress, the leader therefore commits alone only half as many bytes as
-//! the follower acknowledges. The follower then catches up in at most twice the time that its
-//! backlog takes.
+//! the follower acknowledges. The follower then catches up in at most twice the time that it takes
+//! to send what it lacks.
 
 use std::collections::VecDeque;
 

@@ -27,8 +27,8 @@ pub(super) struct Preference {
     pub(super) strikes: BTreeMap<u64, u32>,
     /// The last known leader, and the ticks for which it has led.
     pub(super) tenure: (SoftState, usize),
-    /// The consecutive ticks for which this member has led with a full backlog.
-    pub(super) backlogged_ticks: usize,
+    /// The consecutive ticks for which this member has led with a full write queue.
+    pub(super) full_write_queue_ticks: usize,
     /// Whether this member's disk or state machine has stalled while it led. To the others, that
     /// transfer looks like a planned one.
     pub(super) has_stalled: bool,

@@ -10,7 +10,7 @@ pub enum ProposalRejected {
     #[error("leadership is being transferred")]
     Transferring,
     /// The limit [`Config::uncommitted_bytes_max`](super::Config::uncommitted_bytes_max) has been
-    /// reached, or the backlog is full.
+    /// reached, or the write queue is full.
     #[error("too many uncommitted bytes")]
     TooLarge,
     /// An earlier configuration change, or the first entry of this term, has not been applied yet.

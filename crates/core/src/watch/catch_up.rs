@@ -141,7 +141,7 @@ impl Hub {
         }
         let (from, leader) = stream.next_unsynced(self.revision)?;
         stream.reading = true;
-        let divisor = (self.ready.len() + self.backlogged.len()) / FULL_STEP_STREAMS_MAX;
+        let divisor = (self.ready.len() + self.blocked.len()) / FULL_STEP_STREAMS_MAX;
         let share = STEP_BYTES_MAX / divisor.clamp(1, STEP_DIVISOR_MAX);
         Some(HistoryRead {
             stream: leading,

@@ -61,7 +61,7 @@ pub struct Hub {
     /// the next step.
     pub(super) ready: VecDeque<u32>,
     /// Streams that have rejected history since they were drained.
-    pub(super) backlogged: BTreeSet<u32>,
+    pub(super) blocked: BTreeSet<u32>,
     /// Watchers whose start revision is in the future, by that revision.
     future: BTreeSet<(i64, u32)>,
     pub(super) unsynced: usize,
@@ -216,7 +216,7 @@ impl Hub {
             );
         }
         assert!(
-            self.backlogged
+            self.blocked
                 .iter()
                 .all(|id| self.streams[*id as usize].room != Room::Any)
         );
@@ -243,7 +243,7 @@ impl Hub {
         for watcher in std::mem::take(&mut ended.watchers).into_values() {
             self.remove(watcher);
         }
-        self.backlogged.remove(&stream.0);
+        self.blocked.remove(&stream.0);
         self.streams.remove(stream.0 as usize);
     }
 
@@ -396,7 +396,7 @@ impl Hub {
             return;
         };
         stream.room = Room::Any;
-        self.backlogged.remove(&id.0);
+        self.blocked.remove(&id.0);
         if std::mem::take(&mut stream.owes_interval) {
             self.progress_interval(id, outbox);
         }
@@ -639,7 +639,7 @@ impl Hub {
             };
             if !is_sent {
                 stream.room = room_left;
-                self.backlogged
+                self.blocked
                     .extend((origin == Origin::History).then_some(id.0));
                 rejected.append(&mut stream.recipients);
             }

@@ -111,34 +111,34 @@ impl<T> Sender<T> {
 /// owner bounds that.
 pub(crate) struct OrderedOutbox<T> {
     sender: Sender<T>,
-    backlog: VecDeque<T>,
+    unsent: VecDeque<T>,
 }
 
 impl<T> OrderedOutbox<T> {
     pub(crate) fn new(sender: Sender<T>) -> Self {
-        let backlog = VecDeque::new();
-        Self { sender, backlog }
+        let unsent = VecDeque::new();
+        Self { sender, unsent }
     }
 
     pub(crate) fn send(&mut self, message: T) {
-        self.backlog.push_back(message);
+        self.unsent.push_back(message);
         self.flush();
     }
 
     /// Returns whether nothing is left.
     pub(crate) fn flush(&mut self) -> bool {
-        while let Some(message) = self.backlog.pop_front() {
+        while let Some(message) = self.unsent.pop_front() {
             if let Err(SendError::Full(message)) = self.sender.try_send(message) {
-                self.backlog.push_front(message);
+                self.unsent.push_front(message);
                 return false;
             }
         }
         true
     }
 
-    /// Drops the backlog, and sends a final message instead.
+    /// Drops the unsent messages, and sends a final message instead.
     pub(crate) fn finish(&mut self, last: T) {
-        self.backlog.clear();
+        self.unsent.clear();
         self.send(last);
     }
 
@@ -150,10 +150,10 @@ impl<T> OrderedOutbox<T> {
         self.sender.has_ended()
     }
 
-    /// [`Fault::OvertakeBacklog`]; otherwise nothing.
+    /// [`Fault::OvertakeUnsent`]; otherwise nothing.
     pub(crate) fn reorder_if_planted(&mut self) {
-        if is_planted(Fault::OvertakeBacklog) && !self.backlog.is_empty() {
-            self.backlog.rotate_right(1);
+        if is_planted(Fault::OvertakeUnsent) && !self.unsent.is_empty() {
+            self.unsent.rotate_right(1);
         }
     }
 }

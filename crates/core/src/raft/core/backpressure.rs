@@ -1,44 +1,44 @@
 //! Backpressure from the disk and the state machine (ADR 48).
 //!
-//! While its backlog is full, a leader appends no proposals, and a follower drops the entries of
-//! appends without a response. A rejection would make the leader repeat them at once. When half of
-//! the backlog is left, the follower responds, so that new entries arrive before it runs out of
-//! work. Any leader sees only lost and delayed messages.
+//! While its write queue is full, a leader appends no proposals, and a follower drops the entries
+//! of appends without a response. A rejection would make the leader repeat them at once. When half
+//! of the write queue is left, the follower responds, so that new entries arrive before it runs out
+//! of work. Any leader sees only lost and delayed messages.
 
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
-use crate::raft::backlog::Deferred;
 use crate::raft::output::Role;
 use crate::raft::validate::Rejected;
+use crate::raft::write_queue::Deferred;
 
 impl Core {
     /// Always falls to 0 without any message. Uncommitted entries alone do not count once they are
     /// on disk: it may take another append to commit or replace them.
-    fn backlog_bytes(&self) -> u64 {
+    fn write_queue_bytes(&self) -> u64 {
         let is_applying = self.applied < self.node.committed();
         let unapplied = if is_applying {
-            self.backlog.unapplied.bytes()
+            self.write_queue.unapplied.bytes()
         } else {
             0
         };
-        unapplied.max(self.backlog.unpersisted.bytes()) + self.node.unstable_bytes()
+        unapplied.max(self.write_queue.unpersisted.bytes()) + self.node.unstable_bytes()
     }
 
     /// Whether this member accepts no entries until it has persisted or applied more.
     #[must_use]
-    pub fn is_backlogged(&self) -> bool {
-        self.deferred.is_some() || self.backlog_bytes() > self.config.backlog_bytes_max
+    pub fn is_write_queue_full(&self) -> bool {
+        self.deferred.is_some() || self.write_queue_bytes() > self.config.write_queue_bytes_max
     }
 
-    pub(in crate::raft) fn is_backlogged_leader(&self) -> bool {
-        self.node.role() == Role::Leader && self.is_backlogged()
+    pub(in crate::raft) fn leads_with_full_write_queue(&self) -> bool {
+        self.node.role() == Role::Leader && self.is_write_queue_full()
     }
 
     pub(super) fn must_defer(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgAppend
             && message.term >= self.node.term()
-            && self.is_backlogged()
+            && self.is_write_queue_full()
     }
 
     /// Takes only term, leader and commit index from an append.
@@ -70,7 +70,7 @@ impl Core {
     pub(super) fn can_resume(&self) -> bool {
         self.deferred.as_ref().is_some_and(|it| {
             !self.follows_sender(&it.first)
-                || self.backlog_bytes() <= self.config.backlog_bytes_max / 2
+                || self.write_queue_bytes() <= self.config.write_queue_bytes_max / 2
         })
     }
 

@@ -27,7 +27,7 @@ const UPSTREAM_ENTRIES_MIN: u64 = 100;
 /// A member is absent after this many election timeouts without a response.
 const SILENT_ELECTIONS_MAX: usize = 2;
 /// A member that acknowledges nothing for this many election timeouts makes no progress. Installing
-/// a snapshot, a restart, or applying a full backlog can each take minutes.
+/// a snapshot, a restart, or applying a full write queue can each take minutes.
 const STALLED_ELECTIONS_MAX: usize = 300;
 /// The log that is kept for a member is at most this multiple of the database, or `lag_bytes_max`.
 const LAG_DATABASES_MAX: u64 = 4;

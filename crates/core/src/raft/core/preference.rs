@@ -99,12 +99,12 @@ impl Core {
         self.transfer_to_preferred();
     }
 
-    /// Returns whether this leader's backlog has blocked writes for an election timeout while
+    /// Returns whether this leader's write queue has blocked writes for an election timeout while
     /// another voter keeps up. If all are overloaded, a transfer gains nothing.
-    pub(super) fn tick_backlog(&mut self) -> bool {
-        let ticks =
-            (self.preference.backlogged_ticks + 1) * usize::from(self.is_backlogged_leader());
-        self.preference.backlogged_ticks = ticks;
+    pub(super) fn tick_write_queue(&mut self) -> bool {
+        let ticks = (self.preference.full_write_queue_ticks + 1)
+            * usize::from(self.leads_with_full_write_queue());
+        self.preference.full_write_queue_ticks = ticks;
         ticks > self.config.election_ticks
             && self.preference.followers.iter().any(|(id, it)| {
                 self.node.is_voter(*id)

@@ -252,19 +252,19 @@ fn a_stalled_disk_accumulates_a_bounded_number_of_responses() {
     assert_eq!(sync(&mut core).len(), HELD_MESSAGES_MAX);
 }
 
-fn with_backlog(conf_state: ConfState, backlog_bytes_max: u64) -> Core {
+fn with_write_queue(conf_state: ConfState, write_queue_bytes_max: u64) -> Core {
     start(
         conf_state,
         Config {
-            backlog_bytes_max,
+            write_queue_bytes_max,
             ..Config::new(1, 1)
         },
     )
 }
 
 #[test]
-fn a_backlogged_learner_resumes_before_it_runs_out_of_entries() {
-    let mut core = with_backlog(members(&[2], &[1]), 11_000);
+fn a_learner_with_a_full_write_queue_resumes_before_it_runs_out_of_entries() {
+    let mut core = with_write_queue(members(&[2], &[1]), 11_000);
     for index in 0..100 {
         core.step(append(1, (index, index.min(1)), &[1], 100))
             .expect("a sound message");
@@ -283,8 +283,8 @@ fn a_backlogged_learner_resumes_before_it_runs_out_of_entries() {
 }
 
 #[test]
-fn a_backlog_of_uncommitted_entries_can_be_extended_and_replaced() {
-    let mut core = with_backlog(members(&[1, 2, 3], &[]), 0);
+fn a_write_queue_of_uncommitted_entries_can_be_extended_and_replaced() {
+    let mut core = with_write_queue(members(&[1, 2, 3], &[]), 0);
     step(&mut core, append(1, (0, 0), &[1; 5], 0));
     step(&mut core, append(2, (5, 1), &[2], 0));
     assert_eq!(core.last_index(), 5);
@@ -294,8 +294,8 @@ fn a_backlog_of_uncommitted_entries_can_be_extended_and_replaced() {
 }
 
 #[test]
-fn a_backlogged_follower_votes_and_forgets_the_appends_of_the_old_leader() {
-    let mut core = with_backlog(members(&[1, 2, 3], &[]), 0);
+fn a_follower_with_a_full_write_queue_votes_and_forgets_the_appends_of_the_old_leader() {
+    let mut core = with_write_queue(members(&[1, 2, 3], &[]), 0);
     exchange(&mut core, append(1, (0, 0), &[1], 1));
     exchange(&mut core, append(1, (1, 1), &[1], 1));
     let request = Message {

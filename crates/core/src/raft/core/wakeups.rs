@@ -16,7 +16,7 @@ impl Core {
             && self.applied >= self.shared_commit
             && !node.has_pending_conf()
             && !self.has_lost_leader()
-            && !self.is_backlogged()
+            && !self.is_write_queue_full()
     }
 
     /// Whether [`Core::persisted`] may cause output. If not, it can wait for the next input.

@@ -10,7 +10,7 @@ use super::trio::{ABANDONED, Trio};
 /// Stalls one member in each way, and makes 100 writes through member 2.
 fn overloaded(id: u64) -> [Trio; 4] {
     [(0, true), (0, false), (2000, true), (2000, false)].map(|(bytes, is_disk)| {
-        let mut trio = Trio::with_config(|config| config.backlog_bytes_max = bytes);
+        let mut trio = Trio::with_config(|config| config.write_queue_bytes_max = bytes);
         (trio.stalled, trio.lagging) = (is_disk.then_some(id), (!is_disk).then_some(id));
         for write in 1..=100 {
             trio.propose(2, write, None);
@@ -96,7 +96,7 @@ fn a_follower_keeps_no_log_for_a_new_member() {
 
 #[test]
 fn a_proposal_that_finds_no_room_in_time_is_one_too_many() {
-    let mut trio = Trio::with_config(|config| config.backlog_bytes_max = 0);
+    let mut trio = Trio::with_config(|config| config.write_queue_bytes_max = 0);
     trio.lagging = Some(1);
     // Nobody else is fit to lead.
     trio.at(2).core.leave();
@@ -114,7 +114,7 @@ fn members_converge_after_random_stalls_losses_and_elections() {
     for seed in 0..30 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut trio = Trio::with_config(|config| {
-            config.backlog_bytes_max = seed % 3 * 1500;
+            config.write_queue_bytes_max = seed % 3 * 1500;
             config.message_bytes_max = 20;
             config.inflight_messages_max = 1 << (seed % 5);
         });

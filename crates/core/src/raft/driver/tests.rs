@@ -89,7 +89,7 @@ fn a_slow_log_rejects_nothing_and_batches_waiting_proposals() {
 }
 
 #[test]
-fn proposals_are_rejected_when_the_backlog_is_too_large() {
+fn proposals_are_rejected_when_too_many_entries_are_unapplied() {
     let mut driver = alone();
     (0..=APPLY_GAP_MAX).for_each(|id| propose(&mut driver, id));
     while run(&mut driver).0 > 0 {}

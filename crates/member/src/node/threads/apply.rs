@@ -35,8 +35,8 @@ const TIMER: Duration = Duration::from_millis(100);
 pub(crate) struct ApplyStage {
     pub(crate) applier: Applier,
     pub(crate) inputs: Receiver<ApplyInput>,
-    /// While this outbox has a backlog, the stage takes no input. That bounds the memory of changes
-    /// that await a checkpoint.
+    /// While this outbox has unsent messages, the stage takes no input. That bounds the memory of
+    /// changes that await a checkpoint.
     checkpoints: OrderedOutbox<CheckpointInput>,
     observer: Arc<Observer>,
     context: Arc<ApplyContext>,

@@ -96,8 +96,8 @@ impl PipelineStage for RaftStage {
         // against their deadlines.
         self.notice_pause(self.observer.clock.now());
         if !self.drain()? {
-            // The backlogs can be dropped: their contents are either unacknowledged or already in
-            // the WAL.
+            // The unsent messages can be dropped: their contents are either unacknowledged or
+            // already in the WAL.
             self.inputs.close();
             self.wal.finish(WalTask::Stop);
             self.apply.finish(ApplyInput::Stop);
@@ -371,17 +371,17 @@ impl RaftStage {
         // raft action.
         self.publish_sole_leader();
         self.publish_witness();
-        let has_backlog = !(self.wal.flush() & self.fetches.flush() & self.apply.flush());
+        let has_unsent = !(self.wal.flush() & self.fetches.flush() & self.apply.flush());
         let driver = &self.driver;
         let status = &self.observer.raft_status;
         let has_persisted = status
             .awaits_persisted
-            .request(has_backlog || driver.awaits_persisted(), || {
+            .request(has_unsent || driver.awaits_persisted(), || {
                 self.observer.wal_status.persisted() > persisted
             });
         let has_applied = status
             .awaits_applied
-            .request(has_backlog || driver.awaits_applied(), || {
+            .request(has_unsent || driver.awaits_applied(), || {
                 self.observer.published.applied_index() > applied
             });
         Ok(has_persisted || has_applied)

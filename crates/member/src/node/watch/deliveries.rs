@@ -144,7 +144,7 @@ struct LiveShare {
 
 /// The deliveries of one kind in a queue.
 #[derive(Clone, Copy, Default)]
-struct Backlog {
+struct PendingEvents {
     count: usize,
     bytes: usize,
 }
@@ -152,8 +152,8 @@ struct Backlog {
 #[derive(Default)]
 struct QueueState {
     deliveries: VecDeque<Arc<Queued>>,
-    live: Backlog,
-    history: Backlog,
+    live: PendingEvents,
+    history: PendingEvents,
     live_share: Option<LiveShare>,
     /// Memory for the delivery taken last, which is being sent.
     taken_memory: Option<Reservation>,
@@ -224,10 +224,10 @@ impl Queue {
         Poll::Pending
     }
 
-    /// Keeps the live share within an eighth of the backlog, which takes the budget's lock only for
-    /// few deliveries.
+    /// Keeps the live share within an eighth of the pending events, which takes the budget's lock
+    /// only for few deliveries.
     fn update_share(&self, state: &mut QueueState) {
-        let Backlog { count, bytes } = state.live;
+        let PendingEvents { count, bytes } = state.live;
         let own_bytes = SHARE_BYTES + state.deliveries.capacity() * size_of::<Arc<Queued>>();
         match &mut state.live_share {
             share if bytes <= BYTES_UNCOUNTED_MAX => *share = None,
@@ -327,9 +327,9 @@ impl Queue {
         state.append(queued);
         self.update_share(&mut state);
         // A stream must not fall behind while it waits for its turn.
-        let Backlog { count, bytes } = state.live;
+        let PendingEvents { count, bytes } = state.live;
         if self.is_full(
-            Backlog {
+            PendingEvents {
                 count: 2 * count,
                 bytes,
             },
@@ -370,7 +370,7 @@ impl Queue {
         true
     }
 
-    fn is_full(&self, Backlog { count, bytes }: Backlog, more_bytes: usize) -> bool {
+    fn is_full(&self, PendingEvents { count, bytes }: PendingEvents, more_bytes: usize) -> bool {
         count >= self.deliveries_max
             || count >= DELIVERIES_MIN && bytes + more_bytes > BYTES_QUEUED_MAX
     }
@@ -399,7 +399,7 @@ impl Queue {
 }
 
 impl QueueState {
-    fn backlog(&mut self, queued: &Queued) -> &mut Backlog {
+    fn pending(&mut self, queued: &Queued) -> &mut PendingEvents {
         if queued.is_history {
             &mut self.history
         } else {
@@ -422,15 +422,15 @@ impl QueueState {
         self.release_if_ended(&queued.delivery);
         let events = queued.delivery.events();
         metrics::global().pending_events.add(events as i64);
-        let backlog = self.backlog(&queued);
-        (backlog.count, backlog.bytes) = (backlog.count + 1, backlog.bytes + queued.bytes);
+        let pending = self.pending(&queued);
+        (pending.count, pending.bytes) = (pending.count + 1, pending.bytes + queued.bytes);
         self.deliveries.push_back(queued);
     }
 
     fn subtract(&mut self, queued: &Queued) {
-        let backlog = self.backlog(queued);
-        backlog.count -= usize::from(queued.bytes > 0);
-        backlog.bytes -= queued.bytes;
+        let pending = self.pending(queued);
+        pending.count -= usize::from(queued.bytes > 0);
+        pending.bytes -= queued.bytes;
         if let Some(share) = self
             .live_share
             .as_mut()

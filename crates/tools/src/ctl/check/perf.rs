@@ -73,7 +73,7 @@ async fn write(clients: &[Client], rate: u64, prefix: &[u8], stop: CancellationT
         while !stop.is_cancelled() && sent < all {
             let due = (start.elapsed().as_secs_f64() * rate as f64) as u64 + 1;
             let due = due.min(all);
-            // A cluster that falls behind only has to catch up with a short backlog.
+            // A cluster that falls behind only has to catch up with a few overdue requests.
             sent = sent.max(due.saturating_sub(rate / 20 + 1));
             while sent < due {
                 if requests.send(put()).await.is_err() {

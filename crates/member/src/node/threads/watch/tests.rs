@@ -349,7 +349,7 @@ fn catch_up_gets_as_much_time_as_live_changes() {
 }
 
 #[test]
-fn a_stream_with_a_standing_backlog_catches_up() {
+fn a_stream_that_always_has_pending_events_catches_up() {
     let mut world = World::new(0);
     world.write(1..2, Some(1));
     world.connect(Pace::Reading, Some(0), 0);

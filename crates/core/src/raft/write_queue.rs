@@ -1,4 +1,4 @@
-//! The size of what a member has accepted but not yet persisted or applied.
+//! The size of the write queue: what a member has accepted but not yet persisted or applied.
 //!
 //! Two queues of sizes shadow the owner's queues: writes by number, and entries by index. Positions
 //! ascend in each, and its sum is that of its items. Entries that a write replaces are no longer
@@ -51,20 +51,20 @@ impl Sizes {
 }
 
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(super) struct WriteQueue {
     /// Writes, by number.
     pub(super) unpersisted: Sizes,
     /// Entries, by index. Includes those before a snapshot: they may still be in the apply queue.
     pub(super) unapplied: Sizes,
 }
 
-impl Backlog {
+impl WriteQueue {
     pub(super) fn new(log: &[Entry], applied: u64) -> Self {
-        let mut backlog = Self::default();
+        let mut write_queue = Self::default();
         for entry in log.iter().filter(|it| it.index > applied) {
-            backlog.unapplied.push(entry.index, entry_bytes(entry));
+            write_queue.unapplied.push(entry.index, entry_bytes(entry));
         }
-        backlog
+        write_queue
     }
 
     pub(super) fn add(&mut self, write: &Write) {
