@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::types::{ClusterId, MemberId, Origin, RestoreId};
 
-/// With a smaller memory budget, ordinary requests would have to take turns.
+/// With a smaller memory budget, ordinary requests would have to wait for each other.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 16 << 20;
 
 /// The identity of this member.

@@ -1,7 +1,8 @@
 //! The memory budget, which slow and stalled clients cannot monopolise (ADR 42).
 //!
-//! Waiting requests take turns by connection and purpose. While there are any, the memory of slow
-//! calls moves to a second pool, the overflow, and that of stalled ones is reclaimed.
+//! Waiting requests are served by fair queuing, per connection and purpose. While there are any,
+//! the memory of slow calls moves to a second pool, the overflow, and that of stalled ones is
+//! reclaimed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
@@ -398,7 +399,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         for (id, share) in &self.shares {
             let (is_short, stall_ticks) = match share.stage {
                 Stage::Waiting => continue,
-                // The streams of a saturated connection take turns.
+                // The streams of a saturated connection wait for each other.
                 Stage::Live => (is_overdrawn, share.stall.idle_ticks),
                 Stage::InBudget => (is_budget_short, share.stall.ticks),
                 Stage::InOverflow => (!self.waiting.is_empty(), share.stall.ticks),

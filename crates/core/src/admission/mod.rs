@@ -1,6 +1,7 @@
 //! Admission control: how clients share the apply thread and memory (ADR 35).
 //!
-//! - `scheduler`: expensive requests take turns, so that clients are served in proportion to cost.
+//! - `scheduler`: fair queuing of expensive requests, so that clients are served in proportion to
+//!   cost.
 //! - `order`: a write that waits is not overtaken by its client's later writes of the same keys.
 //! - `budget`: requests wait for memory, which is divided by `pool` and reclaimed from the clients
 //!   that `stall` identifies.

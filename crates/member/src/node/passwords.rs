@@ -2,7 +2,8 @@
 //!
 //! bcrypt is slow by design: it uses a core for tens of milliseconds. It runs on half of the
 //! cores, one verification at a time per address, so that guessing passwords only delays the
-//! attacker. The users of an address take turns, because applications may share one.
+//! attacker. Fair queuing applies among the users of an address, because applications may share
+//! one.
 //!
 //! A verified password is remembered as a hash with a random key and the stored bcrypt hash in it.
 //! It remains valid while that bcrypt hash is stored, so thousands of clients can log in at once

@@ -110,7 +110,7 @@ pub(super) fn expensive(key: &str) -> TxnRequest {
 }
 
 #[test]
-fn expensive_writes_take_turns_and_cheap_ones_pass() {
+fn expensive_writes_are_queued_fairly_and_cheap_ones_pass() {
     run(async |world| {
         for number in 0..300 {
             world.write(&format!("k{number}"), "").await;
@@ -416,7 +416,7 @@ fn a_health_check_waits_for_a_hung_apply_thread_but_not_for_an_expensive_entry()
 }
 
 #[test]
-fn the_leader_lets_forwarded_expensive_writes_take_turns() {
+fn the_leader_queues_forwarded_expensive_writes_fairly() {
     run(async |world| {
         for number in 0..300 {
             world.write(&format!("k{number}"), "").await;

@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn clients_take_turns_with_new_reads() {
+    async fn new_reads_are_queued_fairly_among_clients() {
         let (pool, order) = (
             Arc::new(ReadPool::new(1, Arc::default())),
             Arc::new(Mutex::new(Vec::new())),

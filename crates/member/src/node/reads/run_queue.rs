@@ -1,4 +1,4 @@
-//! The steps that wait for a group of threads. Clients take turns.
+//! The steps that wait for a group of threads, with fair queuing among clients.
 
 use std::collections::VecDeque;
 use std::mem::take;

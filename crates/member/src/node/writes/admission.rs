@@ -1,8 +1,8 @@
 //! Admission control for writes (ADR 35).
 //!
 //! Entries are applied in log order, so every request waits for all that were proposed before it.
-//! Writes therefore wait here, where clients take turns, and only a bounded amount of them is in
-//! the log at a time. Cheap ones pass without a lock until there are many.
+//! Writes therefore wait here, with fair queuing among clients, and only a bounded amount of them
+//! is in the log at a time. Cheap ones pass without a lock until there are many.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
