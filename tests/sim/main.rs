@@ -1,17 +1,17 @@
 //! Simulation: a whole cluster on virtual time, network and disks, driven by one seed.
 //!
 //! ```text
-//! cargo test --test sim                          the smoke set: some seeds, one of them twice, planted faults
+//! cargo test --test sim                          the smoke set: seeds, one twice, and mutations
 //! cargo test --test sim -- --list                the names in the smoke set, for use as filters
 //! cargo test --test sim -- 4711                  one seed, with its trace
 //! cargo test --test sim -- --seeds 1000          seeds 1 to 1000
 //! cargo test --test sim -- --seeds 201-400       these seeds
-//! cargo test --test sim -- --planted             every planted fault must be found
-//! cargo test --test sim -- --planted SkipFsync 3     one planted fault with one seed, with its trace
+//! cargo test --test sim -- --mutation            every mutation must be found
+//! cargo test --test sim -- --mutation SkipFsync 3    one mutation with one seed, with its trace
 //! cargo test --test sim -- --away                a follower that was away is served from the log files
 //! cargo test --test sim -- --stops 3             leaders that stop under load, with the trace of this seed
 //! cargo test --test sim -- --failovers 100       leaders that stop, crash or go silent under load, with seeds 1 to 100
-//! cargo test --test sim -- --witness --seeds 1000    two members and a witness; also with one seed, or --planted
+//! cargo test --test sim -- --witness --seeds 1000    a witness; also with a seed or --mutation
 //! ```
 //!
 //! A member is the server's own pipeline on a simulated disk (`member.rs`). The world schedules the
@@ -32,8 +32,8 @@
 mod checks;
 mod client;
 mod member;
+mod mutations;
 mod net;
-mod planted;
 mod random;
 mod request;
 mod swarm;
@@ -48,9 +48,9 @@ use std::process::ExitCode;
 use std::sync::{LazyLock, Mutex};
 
 use clap::Parser;
-use etcd_base::fault::{Fault, plant};
+use etcd_base::mutation::{Mutation, set_mutation};
 use libtest_mimic::{Arguments, Failed, Trial};
-use planted::{expectation, faults};
+use mutations::{expectation, mutations};
 use world::{Summary, World};
 
 /// Seeds of the smoke set.
@@ -89,14 +89,14 @@ const FAILOVERS: u64 = 8;
 /// Seeds of two members and a witness, with random faults and with single failures.
 const WITNESS_SEEDS: u64 = 12;
 const PAIR_SEEDS: u64 = 2;
-/// Number of seeds that a search for a planted fault or a path may take.
+/// Number of seeds that a search for a mutation or a path may take.
 const SEARCH_SEEDS_MAX: u64 = 500;
 
 /// The sum over all seeds that passed: shows what the runs covered.
 static TOTAL: LazyLock<Mutex<Summary>> = LazyLock::new(Mutex::default);
 
 thread_local! {
-    /// Set during the search for a planted fault, whose panics are not worth printing.
+    /// Set during the search for a mutation, whose panics are not worth printing.
     static EXPECTS_PANIC: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -109,9 +109,9 @@ struct Options {
     /// Run the scenarios of leaders that stop, crash or go silent, with seeds 1 to N, or FIRST-LAST
     #[arg(long, value_parser = parse_seeds, value_name = "SEEDS")]
     failovers: Option<RangeInclusive<u64>>,
-    /// Search for every planted fault, or for this one
-    #[arg(long, value_name = "FAULT", value_parser = parse_fault)]
-    planted: Option<Option<Fault>>,
+    /// Search for every mutation, or for this one
+    #[arg(long, value_name = "MUTATION", value_parser = parse_mutation)]
+    mutation: Option<Option<Mutation>>,
     /// Simulate two members and a witness
     #[arg(long)]
     witness: bool,
@@ -130,9 +130,9 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, std::num::ParseIntErro
     Ok(first.parse()?..=last.parse()?)
 }
 
-fn parse_fault(name: &str) -> Result<Fault, String> {
-    let fault = faults().find(|fault| format!("{fault:?}") == name);
-    fault.ok_or_else(|| format!("expected one of {:?}", Vec::from_iter(faults())))
+fn parse_mutation(name: &str) -> Result<Mutation, String> {
+    let mutation = mutations().find(|mutation| format!("{mutation:?}") == name);
+    mutation.ok_or_else(|| format!("expected one of {:?}", Vec::from_iter(mutations())))
 }
 
 fn main() -> ExitCode {
@@ -141,7 +141,7 @@ fn main() -> ExitCode {
     let replayed = filter.and_then(|filter| filter.parse::<u64>().ok());
     let trials: Vec<Trial> = if let Some(seed) = replayed {
         options.harness.filter = None;
-        vec![replay(seed, options.planted.flatten(), options.witness)]
+        vec![replay(seed, options.mutation.flatten(), options.witness)]
     } else if let Some(seeds) = options.failovers.clone().filter(|_| options.witness) {
         seeds.flat_map(pair_scenarios).collect()
     } else if let Some(seeds) = options.failovers {
@@ -152,21 +152,21 @@ fn main() -> ExitCode {
         seeds
             .map(|seed| random_failures(seed, options.witness))
             .collect()
-    } else if let Some(fault) = options.planted {
-        let faults = match fault {
-            Some(fault) => vec![fault],
-            None if options.witness => Fault::OF_WITNESS.to_vec(),
-            None => faults().collect(),
+    } else if let Some(mutation) = options.mutation {
+        let selected = match mutation {
+            Some(mutation) => vec![mutation],
+            None if options.witness => Mutation::OF_WITNESS.to_vec(),
+            None => mutations().collect(),
         };
-        faults.into_iter().map(planted).collect()
+        selected.into_iter().map(mutation_trial).collect()
     } else if let Some(seed) = options.stops {
         vec![stops(seed, HAND_OVERS, true)]
     } else if options.away {
         vec![away()]
     } else {
         // The longest first, so that all threads finish at about the same time.
-        faults()
-            .map(planted)
+        mutations()
+            .map(mutation_trial)
             .chain([away(), twice(7), every_copy_corrupt()])
             .chain([stops(1, 1, false)])
             .chain((1..=FAILOVER_SEEDS).map(|seed| failovers(seed, 2)))
@@ -190,17 +190,18 @@ fn main() -> ExitCode {
     conclusion.exit_code()
 }
 
-/// One run of the scenario for a fault, with or without that fault. A panic counts as a violation.
+/// One run of the scenario for a mutation, with or without that mutation. A panic counts as a
+/// violation.
 fn run(
     seed: u64,
-    (scenario, fault): (Option<Fault>, Option<Fault>),
+    (scenario, mutation): (Option<Mutation>, Option<Mutation>),
     has_witness: bool,
     is_verbose: bool,
 ) -> Result<Summary, String> {
-    plant(fault);
-    EXPECTS_PANIC.set(fault.is_some() && !is_verbose);
+    set_mutation(mutation);
+    EXPECTS_PANIC.set(mutation.is_some() && !is_verbose);
     let run = AssertUnwindSafe(|| {
-        if scenario == Some(Fault::VoteClearsHolder) {
+        if scenario == Some(Mutation::VoteClearsHolder) {
             // Random faults produce its sequence in fewer than one run in 500.
             World::pair_holder_restarts(seed).map(|()| Summary::default())
         } else if has_witness {
@@ -211,7 +212,7 @@ fn run(
     });
     let outcome = catch_unwind(run);
     // The next trial reuses this thread.
-    plant(None);
+    set_mutation(None);
     EXPECTS_PANIC.set(false);
     outcome.unwrap_or_else(|panic| Err(format!("panic: {:?}", panic.downcast_ref::<String>())))
 }
@@ -231,11 +232,11 @@ fn random_failures(seed: u64, has_witness: bool) -> Trial {
     })
 }
 
-fn replay(seed: u64, fault: Option<Fault>, has_witness: bool) -> Trial {
+fn replay(seed: u64, mutation: Option<Mutation>, has_witness: bool) -> Trial {
     Trial::test(format!("seed_{seed}"), move || {
         println!(
             "seed {seed}: {:?}",
-            run(seed, (fault, fault), has_witness, true)?
+            run(seed, (mutation, mutation), has_witness, true)?
         );
         Ok(())
     })
@@ -305,27 +306,27 @@ fn reaches((path, first): (&'static str, u64)) -> Trial {
     })
 }
 
-/// The expected checker finds a planted fault, and the same run passes without it. A release build
-/// has no planted faults.
-fn planted(fault: Fault) -> Trial {
-    let trial = Trial::test(format!("planted_{fault:?}"), move || {
-        let (checker, first) = expectation(fault);
-        let run = |seed, planted| {
+/// The expected checker finds a mutation, and the same run passes without it. A release build
+/// has no mutations.
+fn mutation_trial(mutation: Mutation) -> Trial {
+    let trial = Trial::test(format!("mutation_{mutation:?}"), move || {
+        let (checker, first) = expectation(mutation);
+        let run = |seed, active| {
             run(
                 seed,
-                (Some(fault), planted),
-                Fault::OF_WITNESS.contains(&fault),
+                (Some(mutation), active),
+                Mutation::OF_WITNESS.contains(&mutation),
                 false,
             )
         };
         for seed in first..first + SEARCH_SEEDS_MAX {
-            let Err(violation) = run(seed, Some(fault)) else {
+            let Err(violation) = run(seed, Some(mutation)) else {
                 continue;
             };
-            println!("sim: planted {fault:?}: seed {seed}: {violation:.200}");
+            println!("sim: mutation {mutation:?}: seed {seed}: {violation:.200}");
             if violation.contains(checker) {
                 run(seed, None)
-                    .map_err(|it| format!("seed {seed} also fails without the fault: {it}"))?;
+                    .map_err(|it| format!("seed {seed} also fails without the mutation: {it}"))?;
                 return Ok(());
             }
         }

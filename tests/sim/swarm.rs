@@ -1,4 +1,4 @@
-//! Random faults, drawn for every run. Deliberate bugs are in `etcd_base::fault`.
+//! Random faults, drawn for every run. Mutations are in `etcd_base::mutation`.
 
 use std::time::Duration;
 

@@ -25,7 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use etcd_base::fault::Fault;
+use etcd_base::mutation::Mutation;
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::Message;
 use etcd_core::raft::{Role, WitnessRequest};
@@ -216,8 +216,8 @@ pub(crate) struct World {
     /// Whether random faults have ended.
     is_healed: bool,
     outage: liveness::Outage,
-    /// The planted fault for which this run is set up.
-    scenario: Option<Fault>,
+    /// The mutation for which this run is set up.
+    scenario: Option<Mutation>,
     /// Largest commit index of a leader that was compared with the disks.
     newest_durable: u64,
     checks: Checks,
@@ -226,35 +226,37 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Some faults get a scenario in which they show more often. It does not depend on whether the
-    /// fault is planted.
-    pub(crate) fn new(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Self {
+    /// Some mutations get a scenario in which they show more often. It does not depend on whether
+    /// the mutation is active.
+    pub(crate) fn new(seed: u64, mutation: Option<Mutation>, is_verbose: bool) -> Self {
         let mut random = Random::new(seed);
         let mut swarm = Swarm::draw(&mut random);
         let drawn = swarm.faults.clone();
-        if let Some(Fault::SkipReadQuorum | Fault::TwoAreQuorum) = fault {
+        if let Some(Mutation::SkipReadQuorum | Mutation::TwoAreQuorum) = mutation {
             // These only show while two members believe that they lead, which is rare otherwise.
             swarm.faults = vec![FaultKind::IsolateLeader];
         }
-        if fault == Some(Fault::TwoAreQuorum) {
+        if mutation == Some(Mutation::TwoAreQuorum) {
             swarm.voters = 5;
         }
-        if let Some(Fault::ProposeAgain | Fault::FailEarly | Fault::ShortLeaseExtension) = fault {
+        if let Some(Mutation::ProposeAgain | Mutation::FailEarly | Mutation::ShortLeaseExtension) =
+            mutation
+        {
             // These need an upstream leader that is replaced while it runs.
             (swarm.other, swarm.others) = (Implementation::Upstream, 1 << random.between(1, 4));
             (swarm.voters, swarm.lease_holders, swarm.pre_vote) = (3, 3, true);
             swarm.faults = vec![FaultKind::IsolateLeader, FaultKind::Freeze];
         }
-        if fault == Some(Fault::ShortLeaseExtension) {
+        if mutation == Some(Mutation::ShortLeaseExtension) {
             // A holder must stay with the deposed leader, and renew just before that steps down.
             (swarm.clients, swarm.lease_holders) = (1, 16);
             swarm.faults = vec![FaultKind::IsolateLeader];
         }
-        if let Some(Fault::RepeatAbandoned | Fault::RepeatOutOfContact) = fault {
+        if let Some(Mutation::RepeatAbandoned | Mutation::RepeatOutOfContact) = mutation {
             (swarm.other, swarm.voters) = (Implementation::Current, 3);
             swarm.faults = vec![FaultKind::IsolateLeader];
         }
-        if fault == Some(Fault::KeepLeaseCheckpoint) {
+        if mutation == Some(Mutation::KeepLeaseCheckpoint) {
             (
                 swarm.lease_checkpoints,
                 swarm.lease_seconds,
@@ -263,7 +265,7 @@ impl World {
             swarm.faults = vec![FaultKind::Transfer];
         }
         use FaultKind::{CorruptDatabase, CorruptLog, FillDisk};
-        match fault {
+        match mutation {
             None if seed % 4 == 3 => {
                 swarm.add_corruption(&[
                     CorruptDatabase,
@@ -274,18 +276,18 @@ impl World {
                 ]);
             }
             None if seed % 16 == 10 => swarm.limit_disks(seed % 32 == 10),
-            Some(Fault::SilenceMeansFull) => swarm.limit_disks(false),
-            Some(Fault::ZerosForCorruption | Fault::RebuildDropsLog) => {
+            Some(Mutation::SilenceMeansFull) => swarm.limit_disks(false),
+            Some(Mutation::ZerosForCorruption | Mutation::RebuildDropsLog) => {
                 swarm.add_corruption(&[CorruptDatabase; 5])
             }
-            Some(Fault::IgnoreSyncMarker | Fault::KeepIdAfterLogCorruption) => {
+            Some(Mutation::IgnoreSyncMarker | Mutation::KeepIdAfterLogCorruption) => {
                 swarm.add_corruption(&[CorruptLog; 5])
             }
-            Some(Fault::OutdatedCheckpointRecord) => {
+            Some(Mutation::OutdatedCheckpointRecord) => {
                 swarm.stress_pipeline();
                 (swarm.faults, swarm.overtakes_checkpoints) = (vec![FaultKind::Lag], true);
             }
-            Some(Fault::ConfigureAfterSnapshot) => {
+            Some(Mutation::ConfigureAfterSnapshot) => {
                 // A change must wait for a stalled apply thread, while a snapshot with a later one
                 // arrives.
                 swarm.stress_pipeline();
@@ -293,7 +295,7 @@ impl World {
                 swarm.faults = vec![FaultKind::Lag];
                 swarm.faults.extend([FaultKind::ChangeMembers; 6]);
             }
-            Some(Fault::StaleLeaseZones) => {
+            Some(Mutation::StaleLeaseZones) => {
                 // The first entry after a snapshot must attach a key to a lease.
                 swarm.stress_pipeline();
                 (swarm.clients, swarm.lease_holders) = (1, 3);
@@ -302,11 +304,11 @@ impl World {
             _ if seed % 4 == 1 && swarm.faults == drawn => swarm.stress_pipeline(),
             _ => {}
         }
-        if fault.is_none() {
+        if mutation.is_none() {
             wal::add_faults(&mut swarm, seed);
         }
         Self {
-            scenario: fault,
+            scenario: mutation,
             ..Self::of(swarm, random, is_verbose, seed)
         }
     }
@@ -385,7 +387,7 @@ impl World {
         self.run_until(FAULT_TIME, |_| false)?;
         if self
             .scenario
-            .is_none_or(|it| Fault::OF_REACTIONS.contains(&it))
+            .is_none_or(|it| Mutation::OF_REACTIONS.contains(&it))
         {
             self.check_liveness()?;
         }

@@ -1,8 +1,8 @@
 //! The free space that backups leave to a member on the same file system.
 
 use etcd_base::disk::DiskCapacity;
-use etcd_base::fault::{Fault, is_planted};
 use etcd_base::go::HumanBytes;
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// Eight WAL segments. A small file system keeps a quarter of its size.
 const HEADROOM_BYTES_MAX: u64 = 512 << 20;
@@ -23,7 +23,7 @@ pub struct NoHeadroom {
 
 /// Fails if writing so many bytes would take the headroom. `None`: no member uses that file system.
 pub fn require_headroom(disk: Option<DiskCapacity>, bytes: u64) -> Result<(), NoHeadroom> {
-    match disk.filter(|_| !is_planted(Fault::FillMembersDisk)) {
+    match disk.filter(|_| !is_mutated(Mutation::FillMembersDisk)) {
         Some(disk) if disk.free_bytes < bytes.saturating_add(headroom_bytes(disk)) => {
             Err(NoHeadroom {
                 headroom_bytes: headroom_bytes(disk),

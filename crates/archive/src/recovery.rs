@@ -27,7 +27,7 @@ use super::recovery_error::{
 use super::selection::{RecoveryOptions, no_snapshot};
 use super::storage::{Decrypting, Storage};
 use super::timeline::{Target, Timeline};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::types::BoxError;
 use etcd_core::mvcc::{KvHash, MvccError};
 
@@ -476,7 +476,7 @@ impl<S: Replayed> Replaying<'_, S> {
                     self.lost = Some(why);
                     continue;
                 }
-                LogReadResult::Unavailable(_) if is_planted(Fault::UnavailableEndsLog) => {
+                LogReadResult::Unavailable(_) if is_mutated(Mutation::UnavailableEndsLog) => {
                     self.read_index = u64::MAX - 1;
                     self.covered = i64::MAX;
                     return Ok(None);

@@ -18,7 +18,7 @@ use super::expiry::expired_files;
 use super::name::{LinkName, Name, SnapshotName, TimelineId};
 pub use super::retention_record::Retention;
 use super::timeline::{Timeline, is_from_future};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// Numbers the hours, days or weeks in UTC.
 type Period = fn(Timestamp) -> i64;
@@ -236,7 +236,7 @@ impl Retention {
                     needed.extend(snapshots.rfind(|it| !it.is_kept && period(it.time) == *number));
                 }
             }
-            if is_planted(Fault::RetainAcrossTimelines) && timeline.id != own {
+            if is_mutated(Mutation::RetainAcrossTimelines) && timeline.id != own {
                 needed.clear();
             }
             let proofs = fork_proofs(catalog, timeline);

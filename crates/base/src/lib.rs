@@ -4,11 +4,11 @@
 
 pub mod disk;
 pub mod failpoint;
-pub mod fault;
 pub mod footprint;
 pub mod go;
 pub mod keys;
 pub mod locks;
+pub mod mutation;
 pub mod pb;
 pub mod process;
 pub mod secrets;

@@ -14,7 +14,7 @@
 //! - A member whose claim is lost adds nothing to a quorum of members whose claims are not.
 
 use crate::record::{EntryId, Record, VoteRejected};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// The member's role, as far as the witness is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +167,7 @@ impl WitnessProxy {
     /// with the witness.
     pub fn hear(&self, kind: MessageKind, is_sender_fenced: bool, view: &MemberView) -> Hearing {
         match (self.claim, is_sender_fenced, kind) {
-            _ if is_planted(Fault::CountFencedCopy) => Hearing::Accept,
+            _ if is_mutated(Mutation::CountFencedCopy) => Hearing::Accept,
             (ClaimState::Unchecked, ..) => Hearing::Ignore,
             // If both are fenced, as after a rollback of the bucket, they are a pair without a
             // witness.
@@ -195,7 +195,7 @@ impl WitnessProxy {
     /// retries.
     pub fn next_request(&mut self, view: &MemberView) -> Option<StoreRequest> {
         self.observe(view);
-        let is_leaving = view.is_being_removed && !is_planted(Fault::EngageBeforeRemoval);
+        let is_leaving = view.is_being_removed && !is_mutated(Mutation::EngageBeforeRemoval);
         let change = match (view.standing, view.is_alone) {
             _ if self.pending.is_some() => return None,
             (Standing::Candidate, true) if self.has_vote => return None,
@@ -210,10 +210,12 @@ impl WitnessProxy {
         };
         self.engagement = match change {
             SwapPurpose::Vote => self.engagement,
-            SwapPurpose::Engage if is_planted(Fault::AcknowledgeBeforeSwap) => {
+            SwapPurpose::Engage if is_mutated(Mutation::AcknowledgeBeforeSwap) => {
                 Engagement::Confirmed
             }
-            SwapPurpose::Release if is_planted(Fault::AcknowledgeDuringRelease) => self.engagement,
+            SwapPurpose::Release if is_mutated(Mutation::AcknowledgeDuringRelease) => {
+                self.engagement
+            }
             SwapPurpose::Hold | SwapPurpose::Engage | SwapPurpose::Release => Engagement::Possible,
         };
         self.pending = Some((StoreRequest::Swap(record), Some(change)));
@@ -244,7 +246,9 @@ impl WitnessProxy {
                 record
             }
             _ => {
-                if is_planted(Fault::ForgetUnknownSwap) && self.engagement == Engagement::Possible {
+                if is_mutated(Mutation::ForgetUnknownSwap)
+                    && self.engagement == Engagement::Possible
+                {
                     self.engagement = Engagement::None;
                 }
                 return;
@@ -268,7 +272,7 @@ impl WitnessProxy {
     }
 
     fn fence(&mut self) {
-        if is_planted(Fault::IgnoreRevocation) {
+        if is_mutated(Mutation::IgnoreRevocation) {
             return;
         }
         self.claim = ClaimState::Fenced;
@@ -325,7 +329,7 @@ impl WitnessProxy {
     /// Up to which of the leader's entries the witness acknowledges. After a crash, the holder must
     /// still have them.
     pub fn acknowledges(&self, last_index: u64, view: &MemberView) -> Option<u64> {
-        let is_unbounded = is_planted(Fault::AcknowledgeUnsynced);
+        let is_unbounded = is_mutated(Mutation::AcknowledgeUnsynced);
         let index = if is_unbounded {
             last_index
         } else {

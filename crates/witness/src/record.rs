@@ -9,7 +9,7 @@
 //! - Mark and holder cover all that was acknowledged for the witness: entries up to the mark or,
 //!   while there is a holder, any of the mark's term.
 
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// No member reaches this term, so every release rejects all changes to a record that has it.
 const REVOKED_TERM: u64 = u64::MAX;
@@ -70,7 +70,7 @@ impl Record {
         if last < self.mark && !is_exempt {
             return Err(VoteRejected::Behind(self.mark));
         }
-        let holder = if is_planted(Fault::VoteClearsHolder) {
+        let holder = if is_mutated(Mutation::VoteClearsHolder) {
             0
         } else {
             self.holder
@@ -89,7 +89,7 @@ impl Record {
     /// every committed entry, or the vote would be rejected.
     pub fn held(self, candidate: u64, term: u64, last: EntryId) -> Result<Self, VoteRejected> {
         let voted = self.voted(candidate, term, last)?;
-        if is_planted(Fault::VoteClearsHolder) {
+        if is_mutated(Mutation::VoteClearsHolder) {
             return Ok(voted);
         }
         // The earlier takeover is only certain if the candidate has led since.
@@ -112,7 +112,7 @@ impl Record {
     /// has after a crash.
     pub fn engaged(self, leader: u64, term: u64, durable: EntryId) -> Result<Self, VoteRejected> {
         // Otherwise the leader's first entry of this term would get another member past the holder.
-        if durable.term != term && !is_planted(Fault::EngageInEarlierTerm) {
+        if durable.term != term && !is_mutated(Mutation::EngageInEarlierTerm) {
             return Err(VoteRejected::Behind(EntryId {
                 term,
                 index: durable.index.saturating_add(1),

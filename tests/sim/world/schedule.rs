@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use etcd_base::disk::REBUILD;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_core::raft::{Connectivity, Core, CoreStatus, Proposal, Role};
 use etcd_member::node::simulation::{Notice, Thread};
 
@@ -157,7 +157,7 @@ impl World {
         let changes_members = self.member_changes.contains_key(&data);
         let Some(up) = self.up(at) else { return };
         let connection = match &writer {
-            Writer::Client(.., connection) if !is_planted(Fault::RepeatAbandoned) => {
+            Writer::Client(.., connection) if !is_mutated(Mutation::RepeatAbandoned) => {
                 Some(connection.clone())
             }
             _ => None,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd_base::fault::Fault;
+use etcd_base::mutation::Mutation;
 use etcd_core::raft::WitnessRequest;
 use etcd_witness::{EntryId, Record, StoreRequest, StoreResponse, witness_id};
 
@@ -47,7 +47,7 @@ impl World {
     /// Random faults, then a single failure of the healed cluster.
     pub(crate) fn with_witness(
         seed: u64,
-        fault: Option<Fault>,
+        mutation: Option<Mutation>,
         is_verbose: bool,
     ) -> Result<Summary, String> {
         let mut random = Random::new(seed);
@@ -56,7 +56,7 @@ impl World {
         swarm
             .faults
             .extend([FaultKind::StoreOutage, FaultKind::Split]);
-        if fault.is_some() {
+        if mutation.is_some() {
             use FaultKind::{Crash, CrashWriting, IsolateLeader, StallDisk, StoreOutage};
             swarm.faults = vec![
                 Crash,
@@ -73,7 +73,7 @@ impl World {
         let has_rate_limit = random.one_in(3);
         let bytes_per_second = random.pick(&[0, 0, 2_000, 20_000]).unwrap_or(0);
         let mut world = Self::of(swarm, random, is_verbose, seed);
-        (world.scenario, world.net.bytes_per_second) = (fault, bytes_per_second);
+        (world.scenario, world.net.bytes_per_second) = (mutation, bytes_per_second);
         (world.bucket.write_latency, world.bucket.has_rate_limit) = (write_latency, has_rate_limit);
         world.bucket.fails_one_in = fails_one_in;
         world.after(0, SECOND, Event::CompletePair);

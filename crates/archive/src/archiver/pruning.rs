@@ -8,7 +8,7 @@ use crate::policy::{INHERITED, RetentionSettings, describe, expired, inherited, 
 use crate::retention::Retention;
 use crate::retention_record::RetentionRecord;
 use crate::storage::StorageError;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// Failed attempts to delete the same file, one per snapshot, after which the archiver reports an
 /// error.
@@ -59,7 +59,7 @@ impl<'a> Pruner<'a> {
             None => (self.context.outbox.saved_retention().await, None),
         };
         let mut missing = expired(&known, catalog);
-        let refreshes = !is_planted(Fault::ForgetExpiredRecords);
+        let refreshes = !is_mutated(Mutation::ForgetExpiredRecords);
         missing.retain(|_| refreshes);
         for record in missing.iter().filter(|_| !self.has_recording_failed) {
             self.context.notice(&format!("restoring the missing {record}; to shorten the retention, see etcdutl backup retention"));
@@ -152,7 +152,7 @@ impl<'a> Pruner<'a> {
             ));
         }
         self.has_recording_failed = recorded.is_err();
-        if is_planted(Fault::PruneByOwnSettings) {
+        if is_mutated(Mutation::PruneByOwnSettings) {
             self.policy = Some(wanted.retention);
         }
         // Another archiver may take all snapshots from now on.

@@ -24,7 +24,7 @@ use crate::name::{LinkName, LogName, Name, TimelineId};
 use crate::position::DigestKey;
 use crate::storage::StorageError;
 use crate::timeline::Timeline;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::archivepb::Origin;
 use etcd_base::types::{ClusterId, RestoreId};
 
@@ -97,7 +97,7 @@ impl<'a> Resumption<'a> {
         }
         Ok(match overlap {
             Overlap::Proved(position) => Ok(Collector::new(tip, position, barrier)),
-            Overlap::Diverged if is_planted(Fault::AssumeContinuity) => {
+            Overlap::Diverged if is_mutated(Mutation::AssumeContinuity) => {
                 Ok(Collector::new(tip, tip.position, barrier))
             }
             Overlap::Diverged => Err(Discontinuity::Diverged),

@@ -18,7 +18,7 @@ use super::session::LogSession;
 use super::snapshot_session;
 use crate::catalog::Catalog;
 use crate::name::TimelineId;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pauses between rounds in which every endpoint has failed.
@@ -212,7 +212,7 @@ impl<'a> Tailer<'a> {
     /// Whether another archiver may yet bring a timeline up to the member's log, as after this host
     /// has joined by a snapshot.
     fn is_catching_up(&mut self, ends: Option<Timestamp>) -> bool {
-        let Some(ends) = ends.filter(|_| !is_planted(Fault::ForkGrowingTimeline)) else {
+        let Some(ends) = ends.filter(|_| !is_mutated(Mutation::ForkGrowingTimeline)) else {
             return false;
         };
         let (context, now) = (self.context, Instant::now());

@@ -15,13 +15,13 @@ use crate::encryption::{DecryptionError, Keyring};
 use crate::key_id::KeySet;
 use crate::name::Name;
 use etcd_base::disk::with_suffix;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 pub(crate) struct Decrypting {
     inner: Arc<dyn Storage>,
     keyring: Keyring,
-    /// Faults are planted per thread, and readers have their own.
-    has_fault: bool,
+    /// Mutations are active per thread, and readers have their own.
+    has_mutation: bool,
 }
 
 impl Decrypting {
@@ -29,7 +29,7 @@ impl Decrypting {
         Self {
             inner,
             keyring,
-            has_fault: is_planted(Fault::MissingKeyIsCorruption),
+            has_mutation: is_mutated(Mutation::MissingKeyIsCorruption),
         }
     }
 
@@ -47,7 +47,7 @@ impl Decrypting {
         let name = name.to_owned();
         match source {
             DecryptionError::Corrupt(_) => StorageError::Corrupt { name, source },
-            DecryptionError::MissingKey(_) if self.has_fault => {
+            DecryptionError::MissingKey(_) if self.has_mutation => {
                 StorageError::Corrupt { name, source }
             }
             DecryptionError::MissingKey(_) | DecryptionError::NoMatchingKey => {

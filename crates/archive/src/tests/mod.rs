@@ -15,13 +15,13 @@ mod world;
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 
-use etcd_base::fault::{Fault, plant};
+use etcd_base::mutation::{Mutation, set_mutation};
 
 /// Seeds in `make test`.
 const SEEDS: u64 = 6;
 const YEARS: u64 = 2;
 /// Each deliberate bug must show within so many.
-const SEEDS_PER_FAULT_MAX: u64 = 60;
+const SEEDS_PER_MUTATION_MAX: u64 = 60;
 
 fn number(variable: &str) -> Option<u64> {
     Some(std::env::var(variable).ok()?.parse().unwrap())
@@ -71,14 +71,14 @@ fn reach_paths(
 
 #[test]
 fn a_year_catches_a_host_that_acts_as_if_it_owned_the_archive() {
-    for (fault, invariant) in [
-        (Fault::PruneByOwnSettings, "deleted"),
-        (Fault::ForkGrowingTimeline, "one history has"),
-        (Fault::ForgetExpiredRecords, "deleted"),
-        (Fault::FillMembersDisk, "member's space"),
+    for (mutation, invariant) in [
+        (Mutation::PruneByOwnSettings, "deleted"),
+        (Mutation::ForkGrowingTimeline, "one history has"),
+        (Mutation::ForgetExpiredRecords, "deleted"),
+        (Mutation::FillMembersDisk, "member's space"),
     ] {
-        plant(Some(fault));
-        let panic = (1..=SEEDS_PER_FAULT_MAX)
+        set_mutation(Some(mutation));
+        let panic = (1..=SEEDS_PER_MUTATION_MAX)
             .find_map(|seed| catch_unwind(|| world::year::run(seed, false)).err())
             .expect(invariant);
         let text = panic.downcast::<String>().unwrap();
@@ -144,36 +144,39 @@ fn a_restarted_archiver_is_not_ready_before_its_location_has_a_snapshot() {
     assert_eq!(world::readiness_at_a_new_location(), [false, true]);
 }
 
-fn is_caught(fault: Fault, invariant: &str) {
-    plant(Some(fault));
-    let is_encrypted = fault == Fault::MissingKeyIsCorruption;
-    let caught = (0..SEEDS_PER_FAULT_MAX).any(|seed| {
+fn is_caught(mutation: Mutation, invariant: &str) {
+    set_mutation(Some(mutation));
+    let is_encrypted = mutation == Mutation::MissingKeyIsCorruption;
+    let caught = (0..SEEDS_PER_MUTATION_MAX).any(|seed| {
         let panic = catch_unwind(|| world::run(seed, is_encrypted, false)).err();
         let text = panic.and_then(|panic| panic.downcast::<String>().ok());
         text.is_some_and(|text| text.contains(invariant))
     });
-    assert!(caught, "no seed violates {invariant:?} with {fault:?}");
+    assert!(caught, "no seed violates {invariant:?} with {mutation:?}");
 }
 
 #[test]
 fn it_catches_a_splice() {
-    is_caught(Fault::AssumeContinuity, "never existed");
+    is_caught(Mutation::AssumeContinuity, "never existed");
 }
 
 #[test]
 fn it_catches_retention_across_timelines() {
-    is_caught(Fault::RetainAcrossTimelines, "retention deleted");
+    is_caught(Mutation::RetainAcrossTimelines, "retention deleted");
 }
 
 #[test]
 fn it_catches_a_restore_that_ignores_an_unavailable_file() {
-    is_caught(Fault::UnavailableEndsLog, "store errors changed the result");
+    is_caught(
+        Mutation::UnavailableEndsLog,
+        "store errors changed the result",
+    );
 }
 
 #[test]
 fn it_catches_a_missing_key_that_is_taken_for_corruption() {
     is_caught(
-        Fault::MissingKeyIsCorruption,
+        Mutation::MissingKeyIsCorruption,
         "a missing key changed the result",
     );
 }

@@ -13,7 +13,7 @@ use hashbrown::{HashMap, HashSet};
 use super::ceiling::Ceiling;
 use super::pool::{Flow, GROUP_FACTOR, Holder, Pool, Purpose};
 use super::stall::{Progress, Stall, streak};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// The interval of [`Budget::tick`].
 pub const TICK: Duration = Duration::from_millis(250);
@@ -324,7 +324,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
                 share.stall.tick(progress);
             }
         }
-        if is_planted(Fault::KeepStalledMemory) {
+        if is_mutated(Mutation::KeepStalledMemory) {
             return false;
         }
         self.evict(&mut reclaim);

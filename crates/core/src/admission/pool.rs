@@ -8,7 +8,7 @@ use std::hash::Hash;
 
 use hashbrown::HashMap;
 
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// A group may hold this multiple of the free memory.
 pub(super) const GROUP_FACTOR: u64 = 7;
@@ -63,7 +63,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash> Pool<G, C> {
 
     pub(super) fn fits(&self, (holder, purpose): &Flow<G, C>, bytes: u64) -> bool {
         let mut by_group = self.groups.get(&holder.group).copied().unwrap_or(0);
-        if is_planted(Fault::SharePerPurpose) {
+        if is_mutated(Mutation::SharePerPurpose) {
             let flows = self.flows.iter();
             let alike =
                 flows.filter(|(flow, _)| flow.0.group == holder.group && flow.1 == *purpose);

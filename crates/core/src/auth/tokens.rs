@@ -6,7 +6,7 @@
 use hashbrown::HashMap;
 
 use super::Auth;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// How often expired tokens are removed during one time to live.
 const SWEEPS_PER_TTL: u64 = 4;
@@ -69,7 +69,7 @@ impl Tokens {
     pub fn skip(&mut self, before: &Auth, after: &Auth) {
         self.retain(|Token { user, .. }| {
             before.password_hash(user) == after.password_hash(user)
-                && !is_planted(Fault::SnapshotEndsTokens)
+                && !is_mutated(Mutation::SnapshotEndsTokens)
         });
     }
 

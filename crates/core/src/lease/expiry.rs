@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use hashbrown::HashMap;
 
 use super::Table;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
 use etcd_base::types::LeaseId;
 
@@ -126,7 +126,7 @@ impl Expiry {
     /// checkpoint of 0.
     pub fn has_checkpoint(&self, id: LeaseId) -> bool {
         let has = |entry: &Entry| entry.remaining_seconds > 0 || entry.checkpoints_pending > 0;
-        self.leases.get(&id).is_some_and(has) && !is_planted(Fault::KeepLeaseCheckpoint)
+        self.leases.get(&id).is_some_and(has) && !is_mutated(Mutation::KeepLeaseCheckpoint)
     }
 
     /// Starts tracking expiry on a new leader: every lease gets its remaining time plus
@@ -143,7 +143,7 @@ impl Expiry {
                     left => left,
                 };
                 (entry.checkpoints_pending, entry.is_inherited) = (0, true);
-                if is_planted(Fault::LocalLeaseClock) {
+                if is_mutated(Mutation::LocalLeaseClock) {
                     return (entry.deadline, *id);
                 }
                 (now + milliseconds(seconds) + extend_milliseconds, *id)

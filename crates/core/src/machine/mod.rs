@@ -39,7 +39,7 @@ use crate::lease::{Deadline, Expiry, LeaseError, Table};
 use crate::membership::{Membership, MembershipError};
 use crate::mvcc::{ColdReads, Deferred, EAGER_WORK_MAX, Mvcc, MvccError, Operations, Pruned, View};
 use crate::quota::{Quota, Quotas};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::etcdserverpb::{
     AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeResponse,
     LeaseCheckpointResponse, LeaseGrantResponse, LeaseRevokeResponse, Member, PutResponse,
@@ -415,7 +415,7 @@ impl Machine {
         };
         let mut taken = std::mem::replace(&mut self.pending, next);
         taken.conf_state = self.membership.conf_state();
-        if is_planted(Fault::StaleCheckpoint) {
+        if is_mutated(Mutation::StaleCheckpoint) {
             self.pending.changes.extend(taken.changes.pop());
         }
         taken

@@ -48,7 +48,7 @@ use super::validate::{self, Rejected};
 use super::witness::Witness;
 use super::write_queue::{Deferred, WriteQueue};
 use super::writes::{Writes, is_snapshot};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// This member's attempts to become the leader.
 #[derive(Default)]
@@ -115,7 +115,7 @@ impl Core {
             entries,
             hard_state: on_disk,
         } = restored;
-        let is_repeated = is_planted(Fault::ApplyTwice) && applied > snapshot.0;
+        let is_repeated = is_mutated(Mutation::ApplyTwice) && applied > snapshot.0;
         let delivered = applied - u64::from(is_repeated);
         let lines = Lines::new(config.id);
         lines.configuration(&conf_state);
@@ -325,7 +325,7 @@ impl Core {
     fn is_quorum_with(&self, other: u64) -> bool {
         let node = &self.node;
         (node.is_quorum([node.id(), other]) && !node.has_pending_conf())
-            || is_planted(Fault::TwoAreQuorum)
+            || is_mutated(Mutation::TwoAreQuorum)
     }
 
     /// Whether the snapshot at `index`, which was just stepped, replaces log and state. Otherwise
@@ -632,7 +632,7 @@ impl Core {
             let has_changed = hard_state != *self.writes.latest();
             let snapshot_index = snapshot.as_ref().map(|it| it.get_metadata().index);
             self.writes.begin(number, &hard_state, snapshot_index);
-            if is_planted(Fault::ForgetVote) {
+            if is_mutated(Mutation::ForgetVote) {
                 hard_state.vote = 0;
             }
             output.write = Some(Write {
@@ -682,7 +682,7 @@ impl Core {
                 message.priority = self.advertised_priority();
             }
             let is_safe = !must_hide_commit && can_send(&message, self.writes.persisted_term());
-            if is_safe || is_planted(Fault::SendBeforeSync) {
+            if is_safe || is_mutated(Mutation::SendBeforeSync) {
                 output.messages.push(message);
             } else {
                 late.push(message);
@@ -745,7 +745,7 @@ impl Core {
             leader: node.leader(),
             is_leader,
             committed_in_term: is_leader && node.has_committed_in_term(),
-            is_single_voter: node.has_single_voter() || is_planted(Fault::SkipReadQuorum),
+            is_single_voter: node.has_single_voter() || is_mutated(Mutation::SkipReadQuorum),
             committed: node.committed(),
             last_index: node.last_index(),
         }

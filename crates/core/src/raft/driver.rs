@@ -24,7 +24,7 @@ use super::proposal::{Accepted, Interest, Proposal, Proposer};
 use super::rejected::{ProposalRejected, RequestRejected};
 use super::restore::{CoreError, Restored};
 use super::validate::Rejected;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// Maximum size of proposals combined into one append.
 const APPEND_BYTES_MAX: usize = 1 << 20;
@@ -180,7 +180,7 @@ impl<W: Proposer, R> Driver<W, R> {
     /// Signals that this member did not run for so many heartbeat intervals. They count for
     /// deadlines, but not for elections: the leader's messages may be waiting.
     pub fn resume_after(&mut self, ticks: u64) {
-        if is_planted(Fault::RepeatOutOfContact) {
+        if is_mutated(Mutation::RepeatOutOfContact) {
             return;
         }
         self.now += ticks;
@@ -527,7 +527,7 @@ impl<W: Proposer, R> Driver<W, R> {
             let is_out_of_contact = dead.repeat_until.is_none() || dead.is_stale(self.now);
             if is_out_of_contact
                 && dead.proposal.only_in_term.is_none()
-                && !is_planted(Fault::RepeatOutOfContact)
+                && !is_mutated(Mutation::RepeatOutOfContact)
             {
                 self.rejected
                     .push((dead.proposal.waiter, RequestRejected::LeaderFailed));
@@ -561,7 +561,7 @@ impl<W: Proposer, R> Driver<W, R> {
             for it in std::mem::take(waiting) {
                 let reason = if it.proposal.waiter.interest() == Interest::Abandoned {
                     RequestRejected::LeaderChanged
-                } else if it.is_stale(self.now) && !is_planted(Fault::RepeatOutOfContact) {
+                } else if it.is_stale(self.now) && !is_mutated(Mutation::RepeatOutOfContact) {
                     RequestRejected::LeaderFailed
                 } else {
                     waiting.push_back(it);
@@ -683,7 +683,7 @@ impl<W: Proposer, R> Driver<W, R> {
     fn release_readers(&mut self) {
         let applied = self.applied;
         let is_due =
-            |(index, _): &mut (u64, _)| *index <= applied || is_planted(Fault::ReadTooEarly);
+            |(index, _): &mut (u64, _)| *index <= applied || is_mutated(Mutation::ReadTooEarly);
         let due = self.confirmed.extract_if(.., is_due);
         let due = due.flat_map(|(_, readers)| readers);
         self.readers

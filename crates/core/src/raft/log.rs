@@ -27,7 +27,7 @@ use raft_proto::eraftpb::{ConfState, Entry, HardState, Snapshot};
 
 use super::conf_change::{added_witness, adds_learner};
 use super::output::Fetch;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::etcdserverpb::InternalRaftRequest;
 use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 
@@ -143,7 +143,7 @@ impl Log {
             self.first_index(),
             self.last_index(),
         );
-        if is_planted(Fault::KeepConflicts) && first.index <= self.last_index() {
+        if is_mutated(Mutation::KeepConflicts) && first.index <= self.last_index() {
             let kept = (self.last_index() + 1 - first.index) as usize;
             return self.append(entries.get(kept..).unwrap_or_default());
         }

@@ -18,7 +18,7 @@ use raft_proto::eraftpb::{ConfChange, Entry, EntryType};
 
 use super::proposal::{Accepted, Interest, Proposer};
 use super::rejected::RequestRejected;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// Waiters that get no response, with the reason.
 pub(super) type Rejections<W> = Vec<(W, RequestRejected)>;
@@ -68,7 +68,7 @@ impl<W: Proposer> Pending<W> {
     /// Registers a proposal sent to the leader of this term.
     pub(super) fn forward(&mut self, term: u64, is_bound: bool, accepted: Accepted<W>) {
         let id = accepted.proposal.id;
-        if is_bound || is_planted(Fault::ProposeAgain) {
+        if is_bound || is_mutated(Mutation::ProposeAgain) {
             self.enter(term);
             self.bound.insert(
                 id,
@@ -126,7 +126,7 @@ impl<W: Proposer> Pending<W> {
     /// The committed log has reached this term. Returns the proposals that can never be committed
     /// now, oldest first.
     pub(super) fn reach(&mut self, term: u64, rejected: &mut Rejections<W>) -> Vec<Accepted<W>> {
-        if is_planted(Fault::FailEarly) {
+        if is_mutated(Mutation::FailEarly) {
             let (early, rest) = std::mem::take(&mut self.unbound)
                 .into_iter()
                 .partition(|(_, it)| it.0 < term);

@@ -2,7 +2,7 @@
 
 use super::disk_space::Growth;
 use crate::membership::Votes;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::types::MemberId;
 
 /// What a voter says about itself.
@@ -33,7 +33,8 @@ pub fn necessity(own: MemberId, voters: &[MemberId], reports: &[VoterReport]) ->
     let candidates = |view: Option<&VoterReport>| -> Vec<MemberId> {
         let is_seen = |id| view.is_none_or(|it| it.id == id || it.connected.contains(&id));
         let may_have_space = |id| {
-            id != own && report(id).map_or(!is_planted(Fault::SilenceMeansFull), |it| !it.is_full)
+            id != own
+                && report(id).map_or(!is_mutated(Mutation::SilenceMeansFull), |it| !it.is_full)
         };
         voters
             .iter()

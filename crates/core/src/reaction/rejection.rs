@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::membership::majority;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::types::MemberId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub fn judge(voters: &[MemberId], objectors: &BTreeSet<MemberId>) -> Standing {
     let count = voters.iter().filter(|id| objectors.contains(id)).count();
     if objectors.is_empty() {
         Standing::Accepted
-    } else if count >= majority(voters.len()) || is_planted(Fault::StopOnOneObjection) {
+    } else if count >= majority(voters.len()) || is_mutated(Mutation::StopOnOneObjection) {
         Standing::Diverged
     } else {
         Standing::Disputed

@@ -21,7 +21,7 @@ use super::hub::{Hub, Origin, Room, Stream, StreamId};
 use super::watcher::WatchRange;
 use super::{Outbox, Watcher};
 use crate::mvcc::{MvccError, PastChange, View};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;
 
@@ -227,7 +227,7 @@ impl Hub {
             && next < compact_revision
             && self.streams[id as usize].room != Room::None
         {
-            if is_planted(Fault::DropCompacted) {
+            if is_mutated(Mutation::DropCompacted) {
                 self.advance_watcher(watcher, next, compact_revision);
                 continue;
             }
@@ -313,7 +313,7 @@ impl Hub {
     /// Records that a watcher that needed `next` has received everything before `to`.
     fn advance_watcher(&mut self, watcher: u32, next: i64, to: i64) {
         if to > next {
-            self.set_next(watcher, to + i64::from(is_planted(Fault::SkipRevision)));
+            self.set_next(watcher, to + i64::from(is_mutated(Mutation::SkipRevision)));
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// A queue with room for `limit` messages.
 pub(crate) fn queue<T>(limit: usize) -> (Sender<T>, Receiver<T>) {
@@ -150,9 +150,9 @@ impl<T> OrderedOutbox<T> {
         self.sender.has_ended()
     }
 
-    /// [`Fault::OvertakeUnsent`]; otherwise nothing.
-    pub(crate) fn reorder_if_planted(&mut self) {
-        if is_planted(Fault::OvertakeUnsent) && !self.unsent.is_empty() {
+    /// [`Mutation::OvertakeUnsent`]; otherwise nothing.
+    pub(crate) fn reorder_if_mutated(&mut self) {
+        if is_mutated(Mutation::OvertakeUnsent) && !self.unsent.is_empty() {
             self.unsent.rotate_right(1);
         }
     }

@@ -12,7 +12,7 @@ use super::schema::{
     encode_record, revision_key, revision_of,
 };
 use super::{RowRef, StoreError};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
@@ -105,7 +105,7 @@ impl Revisions {
             return Ok(Some(stored.value().to_vec()));
         }
         let row = row_of(database, revision_of(&key), row)?;
-        let record = zeros_if_planted(&row).or_else(|| recover(database, &row, self.epoch));
+        let record = zeros_if_mutated(&row).or_else(|| recover(database, &row, self.epoch));
         Ok(record.map(|record| {
             let mut stored = Vec::new();
             encode_record(&key, &record, &mut stored);
@@ -176,8 +176,8 @@ pub(super) fn recover(database: &Database, row: &RowRef<'_>, epoch: RepairEpoch)
     record_of_row(row).or_else(|| database.corruption().recover(row, epoch))
 }
 
-fn zeros_if_planted(row: &RowRef<'_>) -> Option<Bytes> {
-    if !is_planted(Fault::ZerosForCorruption) || row.tombstone {
+fn zeros_if_mutated(row: &RowRef<'_>) -> Option<Bytes> {
+    if !is_mutated(Mutation::ZerosForCorruption) || row.tombstone {
         return None;
     }
     let mut record = KeyValueFields {

@@ -12,7 +12,7 @@ use super::record::{FRAME_BYTES, Length, Record, RecordKind};
 use super::segment_reader::SegmentReader;
 use super::tail::{self, Tail};
 use etcd_base::disk::SECTOR_BYTES;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// How far the zeros after the last complete record are searched for a sync marker. Searching all
 /// would slow every start.
@@ -103,7 +103,7 @@ impl<'a> Decoder<'a> {
     /// Fails if the apparent end of the last segment is a hole in durable records. Call this after
     /// [`Decoder::next`] has returned `None`.
     pub(super) fn check_end(&mut self) -> Result<(), WalError> {
-        if !self.last || is_planted(Fault::IgnoreSyncMarker) {
+        if !self.last || is_mutated(Mutation::IgnoreSyncMarker) {
             return Ok(());
         }
         let zeros_max = if self.torn {
@@ -154,7 +154,7 @@ impl<'a> Decoder<'a> {
         at: u64,
         what: impl Into<String>,
     ) -> Result<Option<(Record, Length)>, WalError> {
-        if is_planted(Fault::KeepIdAfterLogCorruption) {
+        if is_mutated(Mutation::KeepIdAfterLogCorruption) {
             Ok(None)
         } else {
             Err(self.corrupt(at, what))

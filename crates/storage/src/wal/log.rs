@@ -26,7 +26,7 @@ use super::scrub::{CorruptSegment, LogScrub};
 use super::segment::{self, Name, Segment, open_all};
 use super::{Metadata, Options, WalSnapshot};
 use etcd_base::disk::{Access, BLOCK_BYTES, Disk, with_suffix};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::raftpb::{ConfState, Entry, HardState};
 
 /// Names of incomplete segments; etcd also uses the second.
@@ -585,7 +585,7 @@ impl Wal {
     }
 
     fn sync_tail(&mut self) -> Result<(), WalError> {
-        if self.options.sync && !is_planted(Fault::SkipFsync) {
+        if self.options.sync && !is_mutated(Mutation::SkipFsync) {
             let tail = self.tail()?;
             tail.file
                 .sync_data()

@@ -21,7 +21,7 @@ use super::segment::{self, Name, Segment, open_all};
 use super::segment_reader::SegmentReader;
 use super::{Metadata, WalSnapshot};
 use etcd_base::disk::{Access, Disk};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::raftpb::{Entry, HardState};
 
 /// The contents of a log after a snapshot.
@@ -147,7 +147,7 @@ pub fn newest_snapshot(
         // segment.
         index_max = index_max.min(name.first_index.saturating_sub(1));
         let is_final = |mark: &WalSnapshot| {
-            mark.index >= index_max || is_planted(Fault::OutdatedCheckpointRecord)
+            mark.index >= index_max || is_mutated(Mutation::OutdatedCheckpointRecord)
         };
         if newest.as_ref().is_some_and(is_final) {
             break;

@@ -10,7 +10,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use self::cluster::{A, B, C, COPY, W};
 use self::model::{Bounds, Check, Step};
-use etcd_base::fault::Fault;
+use etcd_base::mutation::Mutation;
 
 const REPLACEMENT: &[u8] = &[A | B | W, A | W, A | C | W];
 
@@ -21,7 +21,7 @@ fn model(configurations: &'static [u8]) -> Check {
         has_recovery: false,
         has_copy: false,
         bounds: bounds(3, 1, 3),
-        fault: None,
+        mutation: None,
     }
 }
 
@@ -83,7 +83,7 @@ fn the_rules_hold_beside_an_outdated_copy() {
 fn the_search_finds_two_leaders_if_a_fenced_copy_counts() {
     let model = Check {
         bounds: bounds(1, 0, 1),
-        fault: Some(Fault::CountFencedCopy),
+        mutation: Some(Mutation::CountFencedCopy),
         ..with_copy()
     };
     let checker = model.checker().spawn_bfs().join();
@@ -113,11 +113,11 @@ fn the_rules_hold_while_a_member_is_replaced() {
 }
 
 /// Whether a property holds after these steps, of which those that are not enabled have no effect.
-fn holds_after(steps: &[Step], property: &'static str, fault: Option<Fault>) -> bool {
+fn holds_after(steps: &[Step], property: &'static str, mutation: Option<Mutation>) -> bool {
     let model = Check {
         plain_voters: A | B,
         has_recovery: true,
-        fault,
+        mutation,
         ..model(REPLACEMENT)
     };
     let mut cluster = model.init_states().remove(0);
@@ -134,7 +134,7 @@ fn holds_after(steps: &[Step], property: &'static str, fault: Option<Fault>) -> 
 /// Each counterexample is within the bounds of the full check, and is replayed because a search
 /// takes minutes.
 #[test]
-fn each_planted_fault_violates_a_property() {
+fn each_mutation_violates_a_property() {
     use Step::*;
     let elected = [Campaign(0), RequestVote(0, 1)];
     let healthy = &[&elected[..], &[Sync(0), Replicate(0, 1)]].concat()[..];
@@ -145,7 +145,7 @@ fn each_planted_fault_violates_a_property() {
     let lost = "no committed entry is lost";
     let cases: [(_, _, &[&[Step]]); 9] = [
         (
-            Fault::EngageBeforeRemoval,
+            Mutation::EngageBeforeRemoval,
             "a member continues after the other is removed",
             &[
                 healthy,
@@ -157,17 +157,17 @@ fn each_planted_fault_violates_a_property() {
             ],
         ),
         (
-            Fault::AcknowledgeBeforeSwap,
+            Mutation::AcknowledgeBeforeSwap,
             "no lease is cut short",
             &[healthy, &send(0), &win(1)],
         ),
         (
-            Fault::AcknowledgeBeforeSwap,
+            Mutation::AcknowledgeBeforeSwap,
             "no stale read",
             &[healthy, &send(0), &win(1), &[Sync(1)], &swap(1), &commit(1)],
         ),
         (
-            Fault::AcknowledgeUnsynced,
+            Mutation::AcknowledgeUnsynced,
             lost,
             &[
                 healthy,
@@ -178,7 +178,7 @@ fn each_planted_fault_violates_a_property() {
             ],
         ),
         (
-            Fault::AcknowledgeDuringRelease,
+            Mutation::AcknowledgeDuringRelease,
             lost,
             &[
                 healthy,
@@ -189,7 +189,7 @@ fn each_planted_fault_violates_a_property() {
             ],
         ),
         (
-            Fault::VoteClearsHolder,
+            Mutation::VoteClearsHolder,
             lost,
             &[
                 healthy,
@@ -201,26 +201,26 @@ fn each_planted_fault_violates_a_property() {
             ],
         ),
         (
-            Fault::EngageInEarlierTerm,
+            Mutation::EngageInEarlierTerm,
             lost,
             &[&elected, &[Replicate(0, 1)], &swap(0), &commit(0), &win(1)],
         ),
         (
-            Fault::ForgetUnknownSwap,
+            Mutation::ForgetUnknownSwap,
             "writes resume after any single failure",
             &[healthy, &send(0), &[ContinueSwap(0), TimeOut(0, false)]],
         ),
         (
-            Fault::IgnoreRevocation,
+            Mutation::IgnoreRevocation,
             "after a recovery, only the holder continues, until it reads the revocation",
             &[healthy, &swap(0), &[Revoke, ProbeRevoked(0, true)]],
         ),
     ];
-    for (fault, property, steps) in cases {
-        assert!(holds_after(&steps.concat(), property, None), "{fault:?}");
+    for (mutation, property, steps) in cases {
+        assert!(holds_after(&steps.concat(), property, None), "{mutation:?}");
         assert!(
-            !holds_after(&steps.concat(), property, Some(fault)),
-            "{fault:?} does not violate {property:?}"
+            !holds_after(&steps.concat(), property, Some(mutation)),
+            "{mutation:?} does not violate {property:?}"
         );
     }
 }

@@ -4,7 +4,7 @@ use stateright::{Model, Property};
 
 use super::cluster::{A, B, COPY, Cluster, Role, W};
 use crate::ClaimState;
-use etcd_base::fault::{Fault, plant};
+use etcd_base::mutation::{Mutation, set_mutation};
 
 /// Limits for a whole run. Crashes, timeouts, failed swaps, reads and false hints are not limited.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub(super) struct Check {
     /// Whether an outdated copy of the first member may start at any time.
     pub(super) has_copy: bool,
     pub(super) bounds: Bounds,
-    pub(super) fault: Option<Fault>,
+    pub(super) mutation: Option<Mutation>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -124,7 +124,7 @@ impl Model for Check {
 
     fn next_state(&self, before: &Cluster, step: Step) -> Option<Cluster> {
         // The checker has its own threads.
-        plant(self.fault);
+        set_mutation(self.mutation);
         let mut cluster = before.clone();
         match step {
             Step::Campaign(at) => cluster.campaign(at),

@@ -5,7 +5,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
 use crate::admission::stall::STALL_TICKS_MIN;
-use etcd_base::fault::plant;
+use etcd_base::mutation::set_mutation;
 
 const TOTAL: u64 = 800;
 /// Connections below [`NEIGHBOURS`] share a group; each of the others has its own.
@@ -252,7 +252,7 @@ impl Model {
     }
 }
 
-fn explore(purposes: &'static [Purpose], fault: Option<Fault>) -> Result<(), String> {
+fn explore(purposes: &'static [Purpose], mutation: Option<Mutation>) -> Result<(), String> {
     let connection = || 0..CONNECTIONS;
     let calls = (
         connection(),
@@ -270,16 +270,16 @@ fn explore(purposes: &'static [Purpose], fault: Option<Fault>) -> Result<(), Str
     ];
     let config = Config {
         failure_persistence: None,
-        max_shrink_iters: if fault.is_some() { 0 } else { 1000 },
+        max_shrink_iters: if mutation.is_some() { 0 } else { 1000 },
         ..Config::default()
     };
     let mut runner =
         TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
-    plant(fault);
+    set_mutation(mutation);
     let verdict = runner.run(&prop::collection::vec(event, 0..50), |events| {
         Model::new().run(events)
     });
-    plant(None);
+    set_mutation(None);
     verdict.map_err(|error| error.to_string())
 }
 
@@ -298,14 +298,14 @@ fn a_client_that_reads_is_served_whatever_the_others_do() {
 #[test]
 #[cfg(debug_assertions)]
 fn the_model_catches_stalled_watchers_that_keep_their_buffers() {
-    let error = explore(&[Purpose::Events], Some(Fault::KeepStalledMemory)).unwrap_err();
+    let error = explore(&[Purpose::Events], Some(Mutation::KeepStalledMemory)).unwrap_err();
     assert!(error.contains("is not served"), "{error}");
 }
 
 #[test]
 #[cfg(debug_assertions)]
 fn the_model_catches_a_share_for_each_purpose() {
-    let error = explore(ALL, Some(Fault::SharePerPurpose)).unwrap_err();
+    let error = explore(ALL, Some(Mutation::SharePerPurpose)).unwrap_err();
     assert!(error.contains("one group"), "{error}");
 }
 

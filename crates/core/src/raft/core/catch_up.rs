@@ -20,7 +20,7 @@ use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::node::Progress;
 use crate::raft::output::{Fetch, ProgressState, Role};
 use crate::raft::retention::{Follower, Space};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// etcd trims its log at this interval.
 const UPSTREAM_ENTRIES_MIN: u64 = 100;
@@ -53,7 +53,7 @@ impl Core {
 
     /// Reports whether a snapshot message to this member was delivered.
     pub fn report_snapshot(&mut self, id: u64, is_delivered: bool) {
-        if is_planted(Fault::LoseSnapshotReport) {
+        if is_mutated(Mutation::LoseSnapshotReport) {
             return;
         }
         self.node.report_snapshot(id, is_delivered);

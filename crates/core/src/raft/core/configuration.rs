@@ -8,7 +8,7 @@ use raft_proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry};
 use super::{Core, is_conf_change};
 use crate::raft::conf_change::ConfChangeRejected;
 use crate::raft::output::{Output, Role};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 impl Core {
     /// Adopts the voters and learners, sorted by ID, as of the applied entry `index`. Call it
@@ -18,7 +18,7 @@ impl Core {
     /// # Errors
     /// Raft cannot have this configuration. The member must stop.
     pub fn configure(&mut self, index: u64, target: &ConfState) -> Result<(), ConfChangeRejected> {
-        if index < self.snapshot_index && !is_planted(Fault::ConfigureAfterSnapshot) {
+        if index < self.snapshot_index && !is_mutated(Mutation::ConfigureAfterSnapshot) {
             return Ok(());
         }
         let current = self.conf_state();

@@ -12,7 +12,7 @@ use raft_proto::eraftpb::{Entry, Message, MessageType};
 
 use super::Core;
 use crate::raft::output::{Output, Role};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 impl Core {
     pub(super) fn assert_invariants(&mut self, output: &Output) {
@@ -20,8 +20,8 @@ impl Core {
         self.assert_hard_state_advances();
         self.writes.assert_ordered();
         self.assert_entries_are_consecutive(output);
-        // The simulation's own checks must find this fault.
-        if !is_planted(Fault::SendBeforeSync) {
+        // The simulation's own checks must find this mutation.
+        if !is_mutated(Mutation::SendBeforeSync) {
             for message in output.messages.iter().filter(|it| is_promise(it)) {
                 assert!(
                     message.term <= self.writes.persisted_term(),
@@ -121,8 +121,8 @@ impl Core {
 }
 
 fn assert_follows(kind: &str, entry: &Entry, (index, term): (u64, u64)) {
-    // The simulation's own checks must find this fault.
-    let is_term_ordered = entry.term >= term || is_planted(Fault::KeepConflicts);
+    // The simulation's own checks must find this mutation.
+    let is_term_ordered = entry.term >= term || is_mutated(Mutation::KeepConflicts);
     assert!(
         entry.index == index + 1 && is_term_ordered,
         "{kind} entry {} of term {} follows {index} of term {term}",

@@ -16,7 +16,7 @@ use raft_proto::eraftpb::{Message, MessageType};
 use super::Core;
 use crate::raft::output::Role;
 use crate::raft::succession::{EXTENSIONS_V1, SETTLED, Unsettled};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 
 /// Covers the granularity of ticks at both leaders.
 const MARGIN_TICKS: usize = 2;
@@ -41,7 +41,7 @@ impl Core {
     #[must_use]
     pub fn extra_lease_ticks(&self) -> usize {
         let is_needed =
-            self.succession.unsettled.is_some() && !is_planted(Fault::ShortLeaseExtension);
+            self.succession.unsettled.is_some() && !is_mutated(Mutation::ShortLeaseExtension);
         if is_needed { self.settling_ticks() } else { 0 }
     }
 

@@ -9,7 +9,7 @@ use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::log_end::{check_intact, check_log, record_snapshot, term_at};
 use etcd_base::disk::{Disk, with_suffix};
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::raftpb::HardState;
 use etcd_datadir::migration::has_every_entry;
 use etcd_storage::store::{self, Edit, Importer, Rescue, Store, StoreError, StreamReader};
@@ -142,7 +142,7 @@ impl Rebuild {
                 &before,
                 imported.loaded(),
             )?;
-        } else if is_planted(Fault::RebuildDropsLog)
+        } else if is_mutated(Mutation::RebuildDropsLog)
             && let Some(last) = self.log.entries.iter().find(|it| it.index == state.commit)
         {
             self.wal.append(None, std::slice::from_ref(last))?;

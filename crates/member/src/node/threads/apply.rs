@@ -22,7 +22,7 @@ use crate::node::startup::state::Received;
 use crate::node::threads::apply::applier::{Applier, ApplyContext};
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::raftpb::ConfState;
 use etcd_core::machine::Fatal;
 use etcd_datadir::state::State;
@@ -42,7 +42,7 @@ pub(crate) struct ApplyStage {
     context: Arc<ApplyContext>,
     phase: Phase,
     next_timer: Instant,
-    /// Only for [`Fault::StaleMembers`].
+    /// Only for [`Mutation::StaleMembers`].
     stale_members: Option<ConfState>,
 }
 
@@ -125,7 +125,7 @@ impl ApplyStage {
                 None => break,
             }
         }
-        if is_planted(Fault::StaleMembers) && self.context.raft.has_ended() {
+        if is_mutated(Mutation::StaleMembers) && self.context.raft.has_ended() {
             self.stale_members
                 .get_or_insert(self.observer.published.load().membership.conf_state());
         }

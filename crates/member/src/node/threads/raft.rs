@@ -28,7 +28,7 @@ use crate::node::threads::raft::status::Role;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_accounting::CallStage;
 use etcd_base::failpoint;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::raftpb::{Message, MessageType};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::machine::Fatal;
@@ -218,7 +218,7 @@ impl RaftStage {
                 RaftInput::Propose(proposal) => self.driver.propose(proposal),
                 RaftInput::ChangeMembers(change) => self.driver.propose_conf_change(change),
                 RaftInput::Read(responder)
-                    if is_planted(Fault::StaleReplicaRead) && self.driver.core.is_learner() =>
+                    if is_mutated(Mutation::StaleReplicaRead) && self.driver.core.is_learner() =>
                 {
                     drop(responder.send(Ok(())))
                 }
@@ -400,7 +400,7 @@ impl RaftStage {
                 .core
                 .configure(applied, &self.membership.conf_state());
             configured.map_err(|error| Fatal::Invariant(error.to_string()))?;
-            if before != self.driver.core.is_learner() || !is_planted(Fault::StaleRole) {
+            if before != self.driver.core.is_learner() || !is_mutated(Mutation::StaleRole) {
                 self.publish_leadership(self.driver.core.soft_state());
             }
             // Reads must stop skipping the read index before a new member receives any entry.
@@ -434,7 +434,7 @@ impl RaftStage {
             // Queue committed entries before sending messages to peers, because clients are waiting
             // for the entries.
             self.apply.send(ApplyInput::Entries(actions.committed));
-            self.apply.reorder_if_planted();
+            self.apply.reorder_if_mutated();
         }
         if self.driver.core.soft_state().role == etcd_core::raft::Role::Leader {
             failpoint::hit("raftBeforeLeaderSend");

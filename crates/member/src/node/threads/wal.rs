@@ -19,7 +19,7 @@ use crate::node::observer::Observer;
 use crate::node::queue::{Receiver, Sender};
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::raftpb::ConfState;
 use etcd_core::raft::Write;
 use etcd_platform::metrics;
@@ -123,7 +123,7 @@ impl WalStage {
                 // A snapshot from the leader has overtaken this checkpoint.
                 WalTask::Snapshot { index, .. }
                     if index < self.wal.snapshot_index()
-                        && !is_planted(Fault::OutdatedCheckpointRecord) => {}
+                        && !is_mutated(Mutation::OutdatedCheckpointRecord) => {}
                 WalTask::Snapshot {
                     index,
                     term,

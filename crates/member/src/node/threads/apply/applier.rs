@@ -28,7 +28,7 @@ use crate::node::watch::inbox::Inbox;
 use crate::node::writes::admission::{Admission, Permit, SLOW_WORK_MIN};
 use etcd_accounting::{CallStage, Clients, Meter};
 use etcd_base::failpoint;
-use etcd_base::fault::{Fault, is_planted};
+use etcd_base::mutation::{Mutation, is_mutated};
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::LeaseId;
 use etcd_core::auth::{Auth, Tokens};
@@ -150,7 +150,7 @@ impl Applier {
             .with(|tokens, _| tokens.skip(&former_auth, machine.auth()));
         context.host.set_members(&machine.publish().membership);
         let mut this = Self {
-            auth: if is_planted(Fault::StaleLeaseZones) {
+            auth: if is_mutated(Mutation::StaleLeaseZones) {
                 former_auth
             } else {
                 machine.auth().clone()

@@ -1,11 +1,12 @@
-//! Deliberate bugs for the simulation to find: a check that has never failed may not work.
+//! Mutations are deliberate bugs for the simulation to find: a check that has never failed may not
+//! work.
 //!
 //! Each is an `if` in the code it breaks, so the tested code is the production code. In release
-//! builds [`is_planted`] is always `false` and the compiler removes the branch.
+//! builds [`is_mutated`] is always `false` and the compiler removes the branch.
 
 /// A deliberate bug. The simulation must find each within a few seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum Mutation {
     /// The log reports writes as durable without syncing them.
     SkipFsync,
     /// The vote is not written.
@@ -114,8 +115,8 @@ pub enum Fault {
     SilenceMeansFull,
 }
 
-impl Fault {
-    /// The faults of a member; the others are for the witness, the archive simulation and the
+impl Mutation {
+    /// The mutations of a member; the others are for the witness, the archive simulation and the
     /// memory budget model.
     pub const ALL: [Self; 23] = [
         Self::SkipFsync,
@@ -173,26 +174,26 @@ impl Fault {
 
 #[cfg(debug_assertions)]
 thread_local! {
-    static PLANTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
+    static ACTIVE: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
 }
 
 /// Activates a bug, or none, in everything that runs on this thread.
 #[cfg(debug_assertions)]
-pub fn plant(fault: Option<Fault>) {
-    PLANTED.set(fault);
+pub fn set_mutation(mutation: Option<Mutation>) {
+    ACTIVE.set(mutation);
 }
 
 /// Whether this bug is active.
 #[cfg(debug_assertions)]
-pub fn is_planted(fault: Fault) -> bool {
-    PLANTED.get() == Some(fault)
+pub fn is_mutated(mutation: Mutation) -> bool {
+    ACTIVE.get() == Some(mutation)
 }
 
 /// Does nothing in a release build.
 #[cfg(not(debug_assertions))]
-pub const fn plant(_: Option<Fault>) {}
+pub const fn set_mutation(_: Option<Mutation>) {}
 
 #[cfg(not(debug_assertions))]
-pub const fn is_planted(_: Fault) -> bool {
+pub const fn is_mutated(_: Mutation) -> bool {
     false
 }
