@@ -316,14 +316,14 @@ fn an_outdated_copy_of_a_member_and_a_new_cluster_do_not_use_the_witness() {
     };
     let path = pair.members[0].data_dir().join("member/witness.json");
     let read = || std::fs::read(&path).ok();
-    let copy = wait_for("claim", read);
-    let claim = serde_json::from_slice::<serde_json::Value>(&copy).unwrap();
-    let name = format!("witness/{}", claim["claim"].as_str().unwrap());
+    let copy = wait_for("fencing token", read);
+    let saved = serde_json::from_slice::<serde_json::Value>(&copy).unwrap();
+    let name = format!("witness/{}", saved["claim"].as_str().unwrap());
     let is_current = |pair: &Pair| {
         let exists = pair.store.names().contains(&name);
-        exists.then(|| claim["next"] == pair.store.read(&name))
+        exists.then(|| saved["next"] == pair.store.read(&name))
     };
-    wait_for("claim", || is_current(&pair));
+    wait_for("fencing token", || is_current(&pair));
     pair.members[0].kill();
     pair.members[0].restart();
     wait_for("renewal", || is_current(&pair).filter(|it| !it));
@@ -349,11 +349,11 @@ fn fenced_members_serve_until_the_witness_is_removed() {
         let Some(mut pair) = Pair::with_witness() else {
             return;
         };
-        let claims = [0, 1].map(|at| format!("{:x}.claim", pair.id(at)));
-        let claims = claims.map(|it| wait_for("claim", || pair.names(&it).pop()));
+        let tokens = [0, 1].map(|at| format!("{:x}.claim", pair.id(at)));
+        let tokens = tokens.map(|it| wait_for("fencing token", || pair.names(&it).pop()));
         pair.members.iter_mut().for_each(Member::kill);
-        for claim in &claims[..fenced] {
-            pair.store.write(claim, &format!("0-{:032x}", 1));
+        for token in &tokens[..fenced] {
+            pair.store.write(token, &format!("0-{:032x}", 1));
         }
         pair.members.iter_mut().for_each(Member::start_again);
         pair.members.iter().for_each(|it| put(it, "fenced"));
@@ -379,8 +379,8 @@ fn a_record_that_has_been_rolled_back_elects_nobody() {
     put(&pair.members[leader], "alone");
     wait_for("renewal", || {
         let serial = format!("{}-", pair.record()["serial"]);
-        let mut claims = pair.names(".claim").into_iter();
-        claims.find(|it| pair.store.read(it).starts_with(&serial))
+        let mut tokens = pair.names(".claim").into_iter();
+        tokens.find(|it| pair.store.read(it).starts_with(&serial))
     });
     pair.members[leader].kill();
     pair.store
@@ -560,7 +560,7 @@ fn a_store_that_refuses_overwrites_is_unavailable() {
 
 #[test]
 fn a_member_that_runs_alone_steps_down_after_a_revocation() {
-    // Earlier releases revoke only the claim.
+    // A revocation that is interrupted between its two writes leaves the record as it is.
     for revokes_record in [true, false] {
         let Some(mut pair) = Pair::with_witness() else {
             return;
@@ -580,7 +580,7 @@ fn a_member_that_runs_alone_steps_down_after_a_revocation() {
             pair.store
                 .write(&pair.names(&format!("{id:x}.claim"))[0], "revoked");
             assert!(pair.command(leader, PROBE).contains("revoked"));
-            // A new serial number makes it renew its claim.
+            // A new serial number makes it renew its fencing token.
             let mut record = pair.record();
             record["serial"] = 1000.into();
             pair.store
@@ -634,7 +634,7 @@ fn a_member_keeps_its_data_if_the_other_leads_from_a_disk_image() {
     put(&pair.members[leader], "acknowledged");
     (0..5).for_each(|_| put(&pair.members[leader], "last"));
     pair.members.iter_mut().for_each(Member::kill);
-    // An image that is too recent for the claim and the record to show it.
+    // An image that is too recent for the fencing token and the record to show it.
     std::fs::copy(
         data.join("member/witness.json"),
         image.path().join("member/witness.json"),
@@ -700,19 +700,20 @@ fn a_revocation_needs_no_record() {
         let revoke = json!({"revoke-claim": [id, token]}).to_string();
         pair.command(0, &revoke).is_empty().then_some(())
     });
-    let claim = pair.names(&format!("{id:x}.claim"));
-    assert_eq!(pair.store.read(&claim[0]), "revoked");
+    let token = pair.names(&format!("{id:x}.claim"));
+    assert_eq!(pair.store.read(&token[0]), "revoked");
 }
 
 #[test]
-fn neither_a_corrupt_claim_file_nor_a_removal_stops_a_member_that_runs_alone() {
+fn neither_a_corrupt_fencing_token_file_nor_a_removal_stops_a_member_that_runs_alone() {
     let Some(pair) = Pair::with_witness() else {
         return;
     };
     let (leader, follower) = pair.await_redundancy();
     let path = pair.members[leader].data_dir().join("member/witness.json");
     std::fs::write(path, "\0\0\0\0").unwrap();
-    // The engagement makes it renew its claim. The other member stays connected for a while.
+    // The engagement makes it renew its fencing token. The other member stays connected for a
+    // while.
     let frozen = Pid::from_raw(pair.members[follower].pid().cast_signed());
     kill(frozen, Signal::SIGSTOP).unwrap();
     await_log(&pair.members[leader], "witness.json is corrupt");

@@ -84,7 +84,8 @@ pub enum Mutation {
     ForgetUnknownSwap,
     /// A leader keeps acknowledging for the witness after it has read that it is revoked.
     IgnoreRevocation,
-    /// An outdated copy of a member counts in elections and commits although its claim is lost.
+    /// An outdated copy of a member counts in elections and commits although its fencing token is
+    /// lost.
     CountFencedCopy,
     /// An archiver continues a timeline because cluster and restore have the same IDs.
     AssumeContinuity,

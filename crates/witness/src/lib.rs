@@ -9,17 +9,17 @@
 
 #![forbid(unsafe_code)]
 
-mod claim;
+mod fencing_token;
 mod id;
 mod proxy;
 mod record;
 #[cfg(test)]
 mod tests;
 
-pub use claim::{ClaimLost, REVOKED_TOKEN, Tokens};
+pub use fencing_token::{REVOKED_TOKEN, TokenLost, Tokens};
 pub use id::{is_witness, witness_id};
 pub use proxy::{
-    ClaimState, Hearing, MemberView, MessageKind, Standing, StoreRequest, StoreResponse,
+    Hearing, MemberView, MessageKind, Standing, StoreRequest, StoreResponse, TokenState,
     WitnessProxy,
 };
 pub use record::{EntryId, Record, VoteRejected};

@@ -11,7 +11,8 @@
 //!   unknown outcome.
 //! - The leader acknowledges for the witness only while the engagement is confirmed, and only its
 //!   durable entries. It stops before it sends the release.
-//! - A member whose claim is lost adds nothing to a quorum of members whose claims are not.
+//! - A member whose fencing token is lost adds nothing to a quorum of members whose fencing tokens
+//!   are not.
 
 use crate::record::{EntryId, Record, VoteRejected};
 use etcd_base::mutation::{Mutation, is_mutated};
@@ -60,14 +61,14 @@ pub enum StoreResponse {
     /// object. A swap may have taken effect, or do so later: a failed condition can be that of a
     /// retry.
     Unknown,
-    /// Like `Unknown`, and this member's claim shows that another process may be acknowledging
-    /// writes.
+    /// Like `Unknown`, and this member's fencing token shows that another process may be
+    /// acknowledging writes.
     Fenced,
 }
 
-/// What a member knows about its own claim.
+/// What a member knows about its own fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum ClaimState {
+pub enum TokenState {
     /// It has just started, and its first request has not ended.
     Unchecked,
     /// Nothing shows that it is lost. Two members need no store, so an outage changes nothing.
@@ -119,7 +120,7 @@ enum SwapPurpose {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WitnessProxy {
-    claim: ClaimState,
+    token_state: TokenState,
     /// The term to which `engagement` and `has_vote` refer.
     term: u64,
     engagement: Engagement,
@@ -152,28 +153,28 @@ impl WitnessProxy {
     /// witness that is added later.
     pub fn unchecked() -> Self {
         Self {
-            claim: ClaimState::Unchecked,
+            token_state: TokenState::Unchecked,
             ..Self::default()
         }
     }
 
-    /// A member sends [`ClaimState::Fenced`] with its messages. It does not campaign while its
-    /// claim is unchecked, and steps down when it becomes fenced.
-    pub fn claim(&self) -> ClaimState {
-        self.claim
+    /// A member sends [`TokenState::Fenced`] with its messages. It does not campaign while its
+    /// fencing token is unchecked, and steps down when it becomes fenced.
+    pub fn token_state(&self) -> TokenState {
+        self.token_state
     }
 
     /// Keeps a copy and its original out of separate quorums: one with the other member, and one
     /// with the witness.
     pub fn hear(&self, kind: MessageKind, is_sender_fenced: bool, view: &MemberView) -> Hearing {
-        match (self.claim, is_sender_fenced, kind) {
+        match (self.token_state, is_sender_fenced, kind) {
             _ if is_mutated(Mutation::CountFencedCopy) => Hearing::Accept,
-            (ClaimState::Unchecked, ..) => Hearing::Ignore,
+            (TokenState::Unchecked, ..) => Hearing::Ignore,
             // If both are fenced, as after a rollback of the bucket, they are a pair without a
             // witness.
-            (ClaimState::Presumed, false, _) | (ClaimState::Fenced, true, _) => Hearing::Accept,
+            (TokenState::Presumed, false, _) | (TokenState::Fenced, true, _) => Hearing::Accept,
             (.., MessageKind::Vote) => Hearing::Ignore,
-            (ClaimState::Presumed, true, MessageKind::Support) => self
+            (TokenState::Presumed, true, MessageKind::Support) => self
                 .acknowledges(view.durable.index, view)
                 .map_or(Hearing::Ignore, Hearing::Limit),
             // A fenced member still follows, so that it serves clients and learns when the witness
@@ -235,8 +236,8 @@ impl WitnessProxy {
             return;
         };
         self.known = None;
-        if self.claim == ClaimState::Unchecked || response != StoreResponse::Unknown {
-            self.claim = ClaimState::Presumed;
+        if self.token_state == TokenState::Unchecked || response != StoreResponse::Unknown {
+            self.token_state = TokenState::Presumed;
         }
         let record = match (request, response) {
             (_, StoreResponse::Fenced) => return self.fence(),
@@ -275,7 +276,7 @@ impl WitnessProxy {
         if is_mutated(Mutation::IgnoreRevocation) {
             return;
         }
-        self.claim = ClaimState::Fenced;
+        self.token_state = TokenState::Fenced;
         if self.is_engaged() {
             self.engagement = Engagement::Possible;
         }
@@ -355,8 +356,8 @@ mod tests {
 
     #[test]
     fn a_fenced_member_counts_only_beside_another() {
-        use ClaimState::{Fenced, Presumed, Unchecked};
         use Hearing::{Accept, Ignore, Limit};
+        use TokenState::{Fenced, Presumed, Unchecked};
         let view = MemberView {
             id: 1,
             term: 1,
@@ -367,7 +368,7 @@ mod tests {
             is_being_removed: false,
             wants_to_hold: true,
         };
-        for (claim, engagement, is_sender_fenced, expected) in [
+        for (token_state, engagement, is_sender_fenced, expected) in [
             (Unchecked, Engagement::None, false, [Ignore; 3]),
             (Presumed, Engagement::None, false, [Accept; 3]),
             (
@@ -386,7 +387,7 @@ mod tests {
             (Fenced, Engagement::None, true, [Accept; 3]),
         ] {
             let proxy = WitnessProxy {
-                claim,
+                token_state,
                 engagement,
                 ..WitnessProxy::default()
             };

@@ -28,9 +28,9 @@ fn the_survivor_takes_new_credentials_without_a_quorum_and_heeds_a_revocation() 
     old.set(json!({"write_ms": 1200, "read_ms": 1200}));
     a.etcd("cluster ok-to-stop");
     old.set(json!({"write_ms": 0, "read_ms": 0}));
-    wait_for("claims", || {
-        let claims = old.names().into_iter().filter(|it| it.ends_with(".claim"));
-        (claims.count() == 2).then_some(())
+    wait_for("fencing tokens", || {
+        let tokens = old.names().into_iter().filter(|it| it.ends_with(".claim"));
+        (tokens.count() == 2).then_some(())
     });
 
     old.set(json!({"down": true}));

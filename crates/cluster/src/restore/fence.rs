@@ -9,11 +9,11 @@ use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps};
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
-use etcd_member::node::{CLAIM_INTERVAL, REVOKED_TOKEN, WitnessCommand};
+use etcd_member::node::{FENCING_TOKEN_INTERVAL, REVOKED_TOKEN, WitnessCommand};
 
-/// The extra wait for a renewal of a claim that is late or has to be retried.
-const CLAIM_MARGIN: Duration = Duration::from_secs(15);
-const CLAIM_POLL: Duration = Duration::from_secs(3);
+/// The extra wait for a renewal of a fencing token that is late or has to be retried.
+const TOKEN_MARGIN: Duration = Duration::from_secs(15);
+const TOKEN_POLL: Duration = Duration::from_secs(3);
 /// How long reads of the store must fail before the recovery continues without it.
 const OUTAGE_MIN: Duration = Duration::from_secs(20);
 const OVERRIDE: &str =
@@ -22,7 +22,7 @@ const OVERRIDE: &str =
 pub(crate) struct Fence {
     peers: PeerPorts,
     own: Member,
-    /// The commands that revoke the other voters' claims, each with the voter's name.
+    /// The commands that revoke the other voters' fencing tokens, each with the voter's name.
     revocations: Vec<(String, WitnessCommand)>,
 }
 
@@ -40,30 +40,30 @@ pub(crate) async fn plan_fence(
     };
     for other in stored.membership.voters().filter(|it| it.id != own.id) {
         let name = &other.name;
-        let token = match fence.read_claim(other.id).await {
+        let token = match fence.read_token(other.id).await {
             Ok(token) => token,
             Err(error) => {
                 host.report.warn(format!("{name} may be serving clients with the witness, which cannot be checked ({error}): make sure that it is powered off"));
                 continue;
             }
         };
-        fence.require_own_claim().await?;
+        fence.require_own_token().await?;
         host.report.warn(format!(
             "if {name} runs alone and cannot reach the witness, it acknowledges writes until it reads the revocation. \
              That cannot be excluded from here: make sure that it is powered off"
         ));
         let began = Instant::now();
-        while began.elapsed() < CLAIM_INTERVAL + CLAIM_MARGIN {
+        while began.elapsed() < FENCING_TOKEN_INTERVAL + TOKEN_MARGIN {
             host.report.waiting(format!(
                 "{} s to confirm that {name} does not use the witness",
-                (CLAIM_INTERVAL + CLAIM_MARGIN).as_secs()
+                (FENCING_TOKEN_INTERVAL + TOKEN_MARGIN).as_secs()
             ));
-            tokio::time::sleep(CLAIM_POLL).await;
-            if fence.read_claim(other.id).await? != token {
+            tokio::time::sleep(TOKEN_POLL).await;
+            if fence.read_token(other.id).await? != token {
                 return Err(format!("{name} is running, and uses the witness: repair the network between the hosts, or power it off first").into());
             }
         }
-        let revoke = WitnessCommand::RevokeClaim(other.id, token);
+        let revoke = WitnessCommand::RevokeFencingToken(other.id, token);
         fence.revocations.push((name.clone(), revoke));
     }
     // The store may have returned during the wait.
@@ -79,8 +79,8 @@ async fn require_no_quorum(peers: &PeerPorts, own: &Member) -> Outcome {
 }
 
 impl Fence {
-    async fn read_claim(&self, member: u64) -> Outcome<String> {
-        let (began, command) = (Instant::now(), WitnessCommand::ReadClaim(member));
+    async fn read_token(&self, member: u64) -> Outcome<String> {
+        let (began, command) = (Instant::now(), WitnessCommand::ReadFencingToken(member));
         loop {
             let read = self.peers.command_witness(&self.own, &command).await;
             if read.is_ok()
@@ -89,14 +89,14 @@ impl Fence {
             {
                 return read;
             }
-            tokio::time::sleep(CLAIM_POLL).await;
+            tokio::time::sleep(TOKEN_POLL).await;
         }
     }
 
-    /// Fails if the other host has run `recover`. A recovered member renews no claim, so the only
-    /// sign is that it has revoked this member's claim.
-    async fn require_own_claim(&self) -> Outcome {
-        if self.read_claim(self.own.id).await? != REVOKED_TOKEN {
+    /// Fails if the other host has run `recover`. A recovered member renews no fencing token, so
+    /// the only sign is that it has revoked this member's fencing token.
+    async fn require_own_token(&self) -> Outcome {
+        if self.read_token(self.own.id).await? != REVOKED_TOKEN {
             return Ok(());
         }
         Err(format!(
@@ -116,7 +116,7 @@ impl Plan for Fence {
                     format!("{error}\nTo recover without the witness, {OVERRIDE}")
                 })?;
                 // Of two concurrent recoveries, at least one sees the other's revocation.
-                self.require_own_claim().await
+                self.require_own_token().await
             });
         }
         Ok(())

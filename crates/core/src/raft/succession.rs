@@ -10,7 +10,7 @@ pub(super) const EXTENSIONS_V1: u32 = 1;
 /// A bit of `Message::features`: the sender leads, and the usual extension of leases is enough for
 /// its successor.
 pub(super) const SETTLED: u32 = 2;
-/// A bit of `Message::features`: the sender has lost its claim to the witness (ADR 46).
+/// A bit of `Message::features`: the sender has lost its fencing token (ADR 46).
 pub(super) const FENCED: u32 = 4;
 
 #[derive(Default)]

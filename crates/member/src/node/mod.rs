@@ -96,7 +96,7 @@ pub use threads::raft::status::Role;
 pub use watch::streams::WatchStream;
 pub use witness::store::{ObjectVersion, WitnessSettings, WitnessStore, witness_timeout};
 pub use witness::{
-    CLAIM_INTERVAL, CommandError, WITNESS_PATH, Witness, WitnessCommand, WitnessError,
+    CommandError, FENCING_TOKEN_INTERVAL, WITNESS_PATH, Witness, WitnessCommand, WitnessError,
     WitnessState, witness_record_name, witness_test_name,
 };
 pub use writes::admission::{CHEAP_WORK_MAX, Permit};

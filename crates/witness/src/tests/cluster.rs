@@ -6,8 +6,8 @@
 //! effect after their timeout or their sender's crash.
 //!
 //! A copy of the first member runs beside it under the same ID, and each message may reach either.
-//! Its claim is lost from the start: `claims.rs` shows that a renewal has that effect, and nothing
-//! detects a copy before one.
+//! Its fencing token is lost from the start: `fencing_tokens.rs` shows that a renewal has that
+//! effect, and nothing detects a copy before one.
 
 use crate::*;
 
@@ -140,7 +140,8 @@ impl Cluster {
         at == COPY && self.copy.is_some()
     }
 
-    /// Copies the first member's disk. The original renews its claim before the copy starts.
+    /// Copies the first member's disk. The original renews its fencing token before the copy
+    /// starts.
     pub(super) fn start_copy(&mut self) {
         let tokens = Tokens {
             current: None,
@@ -155,7 +156,7 @@ impl Cluster {
     }
 
     fn hear(&self, from: usize, to: usize, kind: MessageKind) -> Hearing {
-        let is_fenced = self.members[from].proxy.claim() == ClaimState::Fenced;
+        let is_fenced = self.members[from].proxy.token_state() == TokenState::Fenced;
         (self.members[to].proxy).hear(kind, is_fenced, &self.view(to, false))
     }
 
@@ -430,11 +431,11 @@ impl Cluster {
         self.compare_and_swap(self.record.revoked());
     }
 
-    /// A health check, which meets the revocation in the record or in the member's claim.
-    pub(super) fn probe_revoked(&mut self, at: usize, is_in_claim: bool) {
+    /// A health check, which meets the revocation in the record or in the member's fencing token.
+    pub(super) fn probe_revoked(&mut self, at: usize, is_in_token: bool) {
         self.members[at].proxy.probe();
         let stored = StoreResponse::Stored(self.record);
-        let response = if is_in_claim {
+        let response = if is_in_token {
             StoreResponse::Fenced
         } else {
             stored
@@ -443,8 +444,8 @@ impl Cluster {
         self.informed |= 1 << at;
     }
 
-    /// Any request of the copy, which reaches the record only with a valid claim.
-    pub(super) fn check_claim(&mut self) {
+    /// Any request of the copy, which reaches the record only with a valid fencing token.
+    pub(super) fn check_token(&mut self) {
         let Some((tokens, stored)) = self.copy.clone() else {
             return;
         };
@@ -460,9 +461,9 @@ impl Cluster {
     fn respond(&mut self, at: usize, response: StoreResponse) {
         let view = self.view(at, true);
         let proxy = &mut self.members[at].proxy;
-        let before = proxy.claim();
+        let before = proxy.token_state();
         proxy.respond(response, &view);
-        if proxy.claim() == ClaimState::Fenced && before != ClaimState::Fenced {
+        if proxy.token_state() == TokenState::Fenced && before != TokenState::Fenced {
             self.follow(at, 0);
         } else if let Some(term) = proxy.later_term(&view) {
             self.follow(at, term as u8);

@@ -2,8 +2,8 @@
 //!
 //! `make witness-model` uses the larger bounds in `docs/internals/protocol.md`.
 
-mod claims;
 mod cluster;
+mod fencing_tokens;
 mod model;
 
 use stateright::{Checker, HasDiscoveries, Model};

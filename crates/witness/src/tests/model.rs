@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use super::cluster::{A, B, COPY, Cluster, Role, W};
-use crate::ClaimState;
+use crate::TokenState;
 use etcd_base::mutation::{Mutation, set_mutation};
 
 /// Limits for a whole run. Crashes, timeouts, failed swaps, reads and false hints are not limited.
@@ -46,10 +46,10 @@ pub(super) enum Step {
     TimeOut(usize, bool),
     DeliverDelayed,
     Revoke,
-    /// Whether it finds the revocation in its claim.
+    /// Whether it finds the revocation in its fencing token.
     ProbeRevoked(usize, bool),
     StartCopy,
-    CheckClaim,
+    CheckToken,
 }
 
 impl Check {
@@ -95,7 +95,7 @@ impl Model for Check {
             // For a leader, this stands for stepping down and campaigning again.
             let is_mirror = at > 0 && cluster.members[0].term == 0 && self.is_symmetric();
             let may_campaign = voters & 1 << cluster.identity(at) != 0
-                && member.proxy.claim() != ClaimState::Unchecked;
+                && member.proxy.token_state() != TokenState::Unchecked;
             if may_campaign && member.term < self.bounds.terms && !is_mirror {
                 steps.push(Step::Campaign(at));
             }
@@ -106,7 +106,7 @@ impl Model for Check {
                 steps.push(Step::Restart(at));
             }
             if cluster.identity(at) != at {
-                steps.push(Step::CheckClaim);
+                steps.push(Step::CheckToken);
             } else if member.swap.is_some() {
                 steps.extend([Step::ContinueSwap(at), Step::TimeOut(at, false)]);
                 steps.extend(cluster.delayed.is_none().then_some(Step::TimeOut(at, true)));
@@ -145,8 +145,8 @@ impl Model for Check {
             Step::DeliverDelayed => drop(cluster.compare_and_swap(cluster.delayed?)),
             Step::Revoke => cluster.revoke(),
             Step::StartCopy => cluster.start_copy(),
-            Step::CheckClaim => cluster.check_claim(),
-            Step::ProbeRevoked(at, is_in_claim) => cluster.probe_revoked(at, is_in_claim),
+            Step::CheckToken => cluster.check_token(),
+            Step::ProbeRevoked(at, is_in_token) => cluster.probe_revoked(at, is_in_token),
         }
         cluster.fail_outdated_swaps();
         // Swaps beyond the bound could never take effect.

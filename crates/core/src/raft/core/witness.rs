@@ -15,7 +15,7 @@
 //!   said.
 
 use etcd_witness::{
-    ClaimState, EntryId, Hearing, MemberView, MessageKind, Standing, StoreResponse, VoteRejected,
+    EntryId, Hearing, MemberView, MessageKind, Standing, StoreResponse, TokenState, VoteRejected,
     WitnessProxy, is_witness,
 };
 use raft_proto::eraftpb::{Message, MessageType};
@@ -47,7 +47,7 @@ impl Core {
         let Some(state) = self.witness.as_mut().filter(|it| it.id == witness) else {
             return;
         };
-        let (was_engaged, claim) = (state.proxy.is_engaged(), state.proxy.claim());
+        let (was_engaged, token_state) = (state.proxy.is_engaged(), state.proxy.token_state());
         state.proxy.respond(response, &view);
         state.store = StoreState::Backoff { term: view.term };
         if let StoreResponse::Stored(record) = response {
@@ -57,7 +57,7 @@ impl Core {
         if state.store.is_failing() || state.proxy.vote(&view).is_some_and(|it| it.is_err()) {
             state.futile_term = view.term;
         }
-        if state.proxy.claim() == ClaimState::Fenced && claim != ClaimState::Fenced {
+        if state.proxy.token_state() == TokenState::Fenced && token_state != TokenState::Fenced {
             let text = format!(
                 "{:x} steps down at term {}: it must no longer use the witness, nor vote with a member that does",
                 view.id, view.term
@@ -128,7 +128,7 @@ impl Core {
     }
 
     pub(super) fn is_fenced(&self) -> bool {
-        (self.witness.as_ref()).is_some_and(|it| it.proxy.claim() == ClaimState::Fenced)
+        (self.witness.as_ref()).is_some_and(|it| it.proxy.token_state() == TokenState::Fenced)
     }
 
     /// Whether this process has not taken part in the cluster yet.
@@ -137,7 +137,7 @@ impl Core {
     }
 
     /// Whether a witness is still to be replayed from the log, so that this member cannot have
-    /// checked its claim.
+    /// checked its fencing token.
     fn replays_witness(&self) -> bool {
         let mut additions = self.node.log().witnesses_added.iter();
         self.witness.is_none()
@@ -349,7 +349,7 @@ impl Core {
         let is_asking = state.proxy.is_pending()
             && !state.store.is_failing()
             && state.futile_term != self.node.term();
-        state.proxy.claim() == ClaimState::Unchecked
+        state.proxy.token_state() == TokenState::Unchecked
             || self.node.role() == Role::Candidate && is_asking
     }
 

@@ -7,10 +7,10 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
-use super::claim::Claim;
 use super::command::{CommandError, TEST_TIMEOUT, WitnessCommand, ask};
 use super::conditions;
 use super::error::WitnessError;
+use super::fencing_token::FencingToken;
 use super::health::WitnessHealth;
 use super::object::{WitnessObject, witness_test_name};
 use super::store::witness_timeout;
@@ -100,11 +100,13 @@ impl Witness {
             }
             WitnessCommand::MayRemove | WitnessCommand::MayAdd => {}
             WitnessCommand::Probe => self.probe().await?,
-            WitnessCommand::ReadClaim(member) => return Ok(self.claim_of(member)?.token().await?),
-            WitnessCommand::RevokeClaim(member, token) => {
-                let claim = self.claim_of(member)?;
-                claim.revoke(&token).await?;
-                self.current_object()?.revoke(&claim.name).await?;
+            WitnessCommand::ReadFencingToken(member) => {
+                return Ok(self.token_of(member)?.stored().await?);
+            }
+            WitnessCommand::RevokeFencingToken(member, value) => {
+                let token = self.token_of(member)?;
+                token.revoke(&value).await?;
+                self.current_object()?.revoke(&token.name).await?;
             }
         }
         Ok(String::new())
@@ -153,8 +155,8 @@ impl Witness {
         if is_current {
             object.expect_serial(health.serial);
         }
-        let claim = Claim::new(&self.settings, self.observer.id(), &object);
-        let (record, ()) = tokio::try_join!(object.read(), claim.check())?;
+        let token = FencingToken::new(&self.settings, self.observer.id(), &object);
+        let (record, ()) = tokio::try_join!(object.read(), token.check())?;
         if record.is_revoked() {
             return Err(WitnessError::Revoked.into());
         }
@@ -164,8 +166,8 @@ impl Witness {
         Ok(())
     }
 
-    fn claim_of(&self, member: u64) -> Result<Claim, CommandError> {
-        Ok(Claim::new(
+    fn token_of(&self, member: u64) -> Result<FencingToken, CommandError> {
+        Ok(FencingToken::new(
             &self.settings,
             MemberId(member),
             &self.current_object()?,

@@ -37,10 +37,12 @@ pub enum WitnessCommand {
     MayAdd,
     /// Fails unless this member can read and write the witness now.
     Probe,
-    /// Returns the token of this member's claim, which changes while it runs.
-    ReadClaim(u64),
-    /// Revokes this member's claim, if that still has this token, and then the witness.
-    RevokeClaim(u64, String),
+    /// Returns this member's fencing token, which changes while it runs.
+    #[serde(rename = "read-claim")]
+    ReadFencingToken(u64),
+    /// Revokes this member's fencing token, if that still has this value, and then the witness.
+    #[serde(rename = "revoke-claim")]
+    RevokeFencingToken(u64, String),
 }
 
 /// Why a [`WitnessCommand`] has failed.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_witness::ClaimLost;
+use etcd_witness::TokenLost;
 
 const REPLACE: &str = "with both members up, run etcd cluster witness remove, then add it again";
 /// Part of every verdict on a store. Members send verdicts to each other as text.
@@ -59,26 +59,26 @@ pub enum WitnessError {
     StillInUse,
 
     #[error("{url}: {name} is missing; {REPLACE}")]
-    ClaimMissing { url: String, name: String },
+    TokenMissing { url: String, name: String },
     #[error(
         "{url}: another copy of this member has used the witness, or this member's data or the bucket has been rolled back; {REPLACE}"
     )]
-    ClaimSuperseded { url: String },
+    TokenSuperseded { url: String },
     #[error(
         "{url}: the store rejects the condition of a write to {name}: check what else writes there"
     )]
-    ClaimContended { url: String, name: String },
+    TokenContended { url: String, name: String },
     #[error(
         "{url}: the response for {name} is no claim: check the store and its proxies, or {REPLACE}"
     )]
-    NotAClaim { url: String, name: String },
+    NotAToken { url: String, name: String },
     #[error("{}: {source}", path.display())]
-    ClaimFile {
+    TokenFile {
         path: PathBuf,
         source: Arc<io::Error>,
     },
     #[error("{} is corrupt; {REPLACE}", path.display())]
-    CorruptClaimFile { path: PathBuf },
+    CorruptTokenFile { path: PathBuf },
 }
 
 /// What a test has found in a store.
@@ -117,12 +117,13 @@ impl WitnessError {
         )
     }
 
-    /// For the verification of a claim: whether this member must not use the witness at all.
-    pub(super) fn lost_claim(&self) -> Option<ClaimLost> {
+    /// For the verification of a fencing token: whether this member must not use the witness at
+    /// all.
+    pub(super) fn lost_token(&self) -> Option<TokenLost> {
         match self {
-            Self::ClaimMissing { .. } => Some(ClaimLost::Missing),
-            Self::ClaimSuperseded { .. } => Some(ClaimLost::Superseded),
-            Self::Revoked => Some(ClaimLost::Revoked),
+            Self::TokenMissing { .. } => Some(TokenLost::Missing),
+            Self::TokenSuperseded { .. } => Some(TokenLost::Superseded),
+            Self::Revoked => Some(TokenLost::Revoked),
             _ => None,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use etcd_witness::ClaimLost;
+use etcd_witness::TokenLost;
 
 use super::error::WitnessError;
 
@@ -10,9 +10,9 @@ use super::error::WitnessError;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WitnessHealth {
     pub(in crate::node) id: u64,
-    pub(in crate::node) claim: Option<Result<(), WitnessError>>,
+    pub(in crate::node) token: Option<Result<(), WitnessError>>,
     pub(in crate::node) read: Option<Result<(), WitnessError>>,
-    /// Of the claim, which stands for all writes until a swap fails.
+    /// Of the fencing token, which stands for all writes until a swap fails.
     pub(in crate::node) write: Option<Result<(), WitnessError>>,
     /// Why and when the last swap failed. A hold or a policy may protect the record alone.
     pub(in crate::node) swap_error: Option<(WitnessError, Instant)>,
@@ -25,9 +25,9 @@ pub(crate) struct WitnessHealth {
 impl WitnessHealth {
     /// Whether this member can use that witness; `None`: not known yet.
     pub(crate) fn of(&self, id: u64) -> Option<Result<(), WitnessError>> {
-        let claim = self.claim.clone().filter(|_| self.id == id)?;
+        let token = self.token.clone().filter(|_| self.id == id)?;
         let outcomes = [
-            Some(claim),
+            Some(token),
             self.test.clone(),
             self.read.clone(),
             self.write.clone(),
@@ -41,20 +41,20 @@ impl WitnessHealth {
         failure.or_else(|| outcomes.into_iter().collect())
     }
 
-    /// Whether the witness is usable, and how the claim was lost: unlike an outage before it, that
-    /// needs an operator.
-    pub(in crate::node) fn condition(&self) -> (Option<bool>, Option<ClaimLost>) {
+    /// Whether the witness is usable, and how the fencing token was lost: unlike an outage before
+    /// it, that needs an operator.
+    pub(in crate::node) fn condition(&self) -> (Option<bool>, Option<TokenLost>) {
         let is_usable = self.of(self.id).map(|it| it.is_ok());
-        (is_usable, self.lost_claim())
+        (is_usable, self.lost_token())
     }
 
-    pub(in crate::node) fn has_claim(&self) -> bool {
-        matches!(self.claim, Some(Ok(())))
+    pub(in crate::node) fn has_token(&self) -> bool {
+        matches!(self.token, Some(Ok(())))
     }
 
     /// Why this member must not use the witness at all.
-    pub(in crate::node) fn lost_claim(&self) -> Option<ClaimLost> {
-        self.claim.as_ref()?.as_ref().err()?.lost_claim()
+    pub(in crate::node) fn lost_token(&self) -> Option<TokenLost> {
+        self.token.as_ref()?.as_ref().err()?.lost_token()
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
     fn a_revocation_during_an_outage_changes_the_condition() {
         let condition = |error| {
             let mut health = WitnessHealth::default();
-            health.claim = Some(Err(error));
+            health.token = Some(Err(error));
             health.condition()
         };
         let outage = condition(WitnessError::NoClient);

@@ -120,11 +120,11 @@ impl WitnessObject {
         Ok(written.map(|version| self.remember(record, version)))
     }
 
-    /// Ends the witness, so that no member can engage it any more. `claim`: the name of one that
-    /// exists.
-    pub(super) async fn revoke(&mut self, claim: &str) -> Result<(), WitnessError> {
+    /// Ends the witness, so that no member can engage it any more. `token_name`: the object of
+    /// a fencing token that exists.
+    pub(super) async fn revoke(&mut self, token_name: &str) -> Result<(), WitnessError> {
         for _ in 0..REVOCATIONS_MAX {
-            let found = self.location.get_beside(&self.name, claim).await?;
+            let found = self.location.get_beside(&self.name, token_name).await?;
             // No member accepts a missing or invalid record either.
             let Some(record) = self.accept(found).ok().filter(|it| !it.is_revoked()) else {
                 return Ok(());

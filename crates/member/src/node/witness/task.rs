@@ -1,14 +1,14 @@
-//! Executes raft's requests to the witness, and keeps this member's claim. Idle while the cluster
-//! has no witness.
+//! Executes raft's requests to the witness, and keeps this member's fencing token. Idle while the
+//! cluster has no witness.
 //!
-//! Requests run one at a time, beside the renewal of the claim.
+//! Requests run one at a time, beside the renewal of the fencing token.
 //!
 //! Invariants:
-//! - No request reaches the store unless this member's claim has been verified, and has not been
-//!   found lost since.
+//! - No request reaches the store unless this member's fencing token has been verified, and has not
+//!   been found lost since.
 //! - Nor does one unless the store has passed its last test. To raft, an unfit store is down.
 //! - Every failure is reported to raft as an unknown outcome, because a swap may still take effect.
-//!   A claim that was superseded or revoked fences this member.
+//!   A fencing token that was superseded or revoked fences this member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,8 +17,8 @@ use futures_util::future::try_join_all;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::claim::{CLAIM_INTERVAL, Claim};
 use super::error::WitnessError;
+use super::fencing_token::{FENCING_TOKEN_INTERVAL, FencingToken};
 use super::health::WitnessHealth;
 use super::object::WitnessObject;
 use super::verdict;
@@ -31,8 +31,8 @@ use etcd_base::types::MemberId;
 use etcd_core::raft::WitnessRequest;
 use etcd_witness::{Record, StoreRequest, StoreResponse};
 
-const CLAIM_RETRY: Duration = Duration::from_secs(1);
-const LOST_CLAIM_RETRY: Duration = Duration::from_secs(10);
+const TOKEN_RETRY: Duration = Duration::from_secs(1);
+const LOST_TOKEN_RETRY: Duration = Duration::from_secs(10);
 /// Longer than raft takes to repeat a swap that it still needs.
 const SWAP_RETEST: Duration = Duration::from_secs(5);
 /// Delay while the raft thread's inbox is full, or the witness's entry is being applied.
@@ -62,7 +62,7 @@ impl WitnessTask {
             let object = WitnessObject::new(&self.settings, &self.observer.identity, id, &url);
             next = tokio::select! {
                 other = self.serve(object.clone(), first, &mut requests) => other,
-                () = self.keep_claim(&object) => requests.recv().await,
+                () = self.keep_token(&object) => requests.recv().await,
             };
         }
     }
@@ -97,7 +97,7 @@ impl WitnessTask {
     }
 
     /// Returns when the witness has been removed.
-    async fn keep_claim(&self, object: &WitnessObject) {
+    async fn keep_token(&self, object: &WitnessObject) {
         let health = &self.health;
         let id = health.borrow().id;
         let recalling = async {
@@ -109,7 +109,7 @@ impl WitnessTask {
                     }),
                     Err(error) => {
                         update(health, |it| it.read = Some(Err(error)));
-                        sleep(CLAIM_RETRY).await;
+                        sleep(TOKEN_RETRY).await;
                     }
                 }
             }
@@ -122,15 +122,18 @@ impl WitnessTask {
                         let is_failing =
                             |it: &WitnessHealth| it.of(id).is_some_and(|it| it.is_err());
                         let was_failing = is_failing(&health.borrow());
-                        sleep(CLAIM_RETRY).await;
+                        sleep(TOKEN_RETRY).await;
                         let mut changes = health.subscribe();
                         // After a rollback of the bucket, a fenced member waits until this one
-                        // finds its own claim lost too.
+                        // finds its own fencing token lost too.
                         let is_due = |it: &WitnessHealth| {
                             it.serial > serial || is_failing(it) && !was_failing
                         };
-                        let _ =
-                            timeout(CLAIM_INTERVAL - CLAIM_RETRY, changes.wait_for(is_due)).await;
+                        let _ = timeout(
+                            FENCING_TOKEN_INTERVAL - TOKEN_RETRY,
+                            changes.wait_for(is_due),
+                        )
+                        .await;
                     }
                     Err(delay) => sleep(delay).await,
                 }
@@ -144,7 +147,7 @@ impl WitnessTask {
                 .witness()
                 .is_some_and(|it| it.id == id)
             {
-                sleep(CLAIM_RETRY).await;
+                sleep(TOKEN_RETRY).await;
             }
         };
         tokio::select! {
@@ -159,38 +162,38 @@ impl WitnessTask {
         let health = &self.health;
         let own = self.observer.id();
         let membership = self.observer.view().membership.clone();
-        let claim_of = |member| Claim::new(&self.settings, member, object);
+        let token_of = |member| FencingToken::new(&self.settings, member, object);
         let others = membership
             .voters()
             .map(|it| MemberId(it.id))
             .filter(|it| *it != own);
-        let others = Vec::from_iter(others.map(claim_of));
-        let claim = claim_of(own);
+        let others = Vec::from_iter(others.map(token_of));
+        let token = token_of(own);
         let (verified, serials) = tokio::join!(
-            claim.verify(),
-            try_join_all(others.iter().map(Claim::serial))
+            token.verify(),
+            try_join_all(others.iter().map(FencingToken::serial))
         );
         let renewed = match verified.and_then(|it| Ok((it, serials?))) {
             Ok((verified, serials)) => {
                 let serial = serials
                     .into_iter()
                     .fold(verified.serial().max(health.borrow().serial), u64::max);
-                update(health, |it| (it.claim, it.serial) = (Some(Ok(())), serial));
-                claim.renew(verified, serial).await
+                update(health, |it| (it.token, it.serial) = (Some(Ok(())), serial));
+                token.renew(verified, serial).await
             }
-            Err(error) if error.lost_claim().is_some() => {
-                update(health, |it| it.claim = Some(Err(error)));
-                return Err(LOST_CLAIM_RETRY);
+            Err(error) if error.lost_token().is_some() => {
+                update(health, |it| it.token = Some(Err(error)));
+                return Err(LOST_TOKEN_RETRY);
             }
-            Err(_) if health.borrow().lost_claim().is_some() => return Err(LOST_CLAIM_RETRY),
-            Err(error) if !health.borrow().has_claim() => {
-                update(health, |it| it.claim = Some(Err(error)));
-                return Err(CLAIM_RETRY);
+            Err(_) if health.borrow().lost_token().is_some() => return Err(LOST_TOKEN_RETRY),
+            Err(error) if !health.borrow().has_token() => {
+                update(health, |it| it.token = Some(Err(error)));
+                return Err(TOKEN_RETRY);
             }
             Err(error) => Err(error),
         };
         update(health, |it| it.write = Some(renewed.clone().map(drop)));
-        renewed.map_err(|_| CLAIM_RETRY)
+        renewed.map_err(|_| TOKEN_RETRY)
     }
 
     async fn respond(&self, id: u64, response: StoreResponse) {
@@ -209,12 +212,12 @@ async fn execute(
 ) -> StoreResponse {
     let mut changes = health.subscribe();
     let is_settled =
-        |it: &WitnessHealth| it.has_claim() && it.test.is_some() || it.lost_claim().is_some();
+        |it: &WitnessHealth| it.has_token() && it.test.is_some() || it.lost_token().is_some();
     let _ = timeout(object.location.timeout, changes.wait_for(is_settled)).await;
     let state = health.borrow().clone();
-    match state.lost_claim() {
+    match state.lost_token() {
         Some(lost) if lost.is_fencing() => return StoreResponse::Fenced,
-        _ if !state.has_claim() || !matches!(state.test, Some(Ok(()))) => {
+        _ if !state.has_token() || !matches!(state.test, Some(Ok(()))) => {
             return StoreResponse::Unknown;
         }
         _ => object.expect_serial(state.serial),

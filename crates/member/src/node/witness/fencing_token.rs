@@ -1,5 +1,5 @@
-//! The file and the object of a member's claim, whose rules are [`Tokens`]. A token also has the
-//! record's serial number, which shows the other member if the record has been rolled back.
+//! The file and the object of a member's fencing token, whose rules are [`Tokens`]. A token also
+//! has the record's serial number, which shows the other member if the record has been rolled back.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,21 +15,22 @@ use super::store::ObjectVersion;
 use crate::node::settings::Settings;
 use etcd_base::disk::{RealDisk, replace_file};
 use etcd_base::types::MemberId;
-use etcd_witness::{ClaimLost, REVOKED_TOKEN, Tokens};
+use etcd_witness::{REVOKED_TOKEN, TokenLost, Tokens};
 
 /// How often a running member replaces its token.
-pub const CLAIM_INTERVAL: Duration = Duration::from_secs(60);
+pub const FENCING_TOKEN_INTERVAL: Duration = Duration::from_secs(60);
 const FILE: &str = "witness.json";
 
 #[derive(Serialize, Deserialize)]
 struct SavedTokens {
     /// The name of the object.
-    claim: String,
+    #[serde(rename = "claim")]
+    object: String,
     current: Option<String>,
     next: String,
 }
 
-/// A claim that was valid when it was read.
+/// A fencing token that was valid when it was read.
 pub(super) struct Verified(Tokens, Option<ObjectVersion>);
 
 impl Verified {
@@ -38,7 +39,7 @@ impl Verified {
     }
 }
 
-pub(super) struct Claim {
+pub(super) struct FencingToken {
     location: Location,
     pub(super) name: String,
     /// The name of the witness's record.
@@ -46,7 +47,7 @@ pub(super) struct Claim {
     path: PathBuf,
 }
 
-impl Claim {
+impl FencingToken {
     pub(super) fn new(settings: &Settings, member: MemberId, object: &WitnessObject) -> Self {
         Self {
             location: object.location.clone(),
@@ -66,25 +67,25 @@ impl Claim {
         let is_corrupt = matches!(saved, Some(Err(_)));
         let tokens = match saved {
             Some(Ok(SavedTokens {
-                claim,
+                object,
                 current,
                 next,
-            })) if claim == self.name => Tokens { current, next },
+            })) if object == self.name => Tokens { current, next },
             _ => Tokens::default(),
         };
         let (stored, version) = self.read().await?.unzip();
         let url = self.location.url.clone();
         let explained = |lost| match lost {
-            ClaimLost::Missing => WitnessError::ClaimMissing {
+            TokenLost::Missing => WitnessError::TokenMissing {
                 url,
                 name: self.name.clone(),
             },
-            ClaimLost::Revoked => WitnessError::Revoked,
+            TokenLost::Revoked => WitnessError::Revoked,
             // No evidence of another copy, so a member that runs alone continues.
-            ClaimLost::Superseded if is_corrupt => WitnessError::CorruptClaimFile {
+            TokenLost::Superseded if is_corrupt => WitnessError::CorruptTokenFile {
                 path: self.path.clone(),
             },
-            ClaimLost::Superseded => WitnessError::ClaimSuperseded { url },
+            TokenLost::Superseded => WitnessError::TokenSuperseded { url },
         };
         let tokens = tokens.verified(stored.as_deref()).map_err(explained)?;
         Ok(Verified(tokens, version))
@@ -94,7 +95,7 @@ impl Claim {
     /// and of the store.
     pub(super) async fn check(&self) -> Result<(), WitnessError> {
         let verified = match self.verify().await {
-            Err(WitnessError::ClaimSuperseded { .. }) => self.verify().await,
+            Err(WitnessError::TokenSuperseded { .. }) => self.verify().await,
             verified => verified,
         };
         verified.map(drop)
@@ -109,7 +110,7 @@ impl Claim {
         if tokens.needs_next() {
             tokens.next = format!("{serial}-{:032x}", rand::random::<u128>());
             let content = serde_json::to_vec(&SavedTokens {
-                claim: self.name.clone(),
+                object: self.name.clone(),
                 current: tokens.current,
                 next: tokens.next.clone(),
             });
@@ -126,8 +127,8 @@ impl Claim {
         let written = self.location.put(name, token.clone(), version).await?;
         // The conflict may be with an earlier attempt. Otherwise the next verification shows whose
         // write it was.
-        if written.is_none() && self.token().await? != token {
-            return Err(WitnessError::ClaimContended {
+        if written.is_none() && self.stored().await? != token {
+            return Err(WitnessError::TokenContended {
                 url: self.location.url.clone(),
                 name: name.clone(),
             });
@@ -140,7 +141,7 @@ impl Claim {
         match found.map(|(token, version)| (String::from_utf8_lossy(&token).into_owned(), version))
         {
             // A proxy's maintenance page is no evidence of another copy.
-            Some((text, _)) if !is_token(&text) => Err(WitnessError::NotAClaim {
+            Some((text, _)) if !is_token(&text) => Err(WitnessError::NotAToken {
                 url: self.location.url.clone(),
                 name: self.name.clone(),
             }),
@@ -149,16 +150,16 @@ impl Claim {
     }
 
     /// The stored token; empty: there is none.
-    pub(super) async fn token(&self) -> Result<String, WitnessError> {
+    pub(super) async fn stored(&self) -> Result<String, WitnessError> {
         Ok(self.read().await?.unzip().0.unwrap_or_default())
     }
 
     /// The serial number in the stored token.
     pub(super) async fn serial(&self) -> Result<u64, WitnessError> {
-        Ok(serial_of(&self.token().await?))
+        Ok(serial_of(&self.stored().await?))
     }
 
-    /// Ends another member's claim, unless it has been renewed since it had this token.
+    /// Revokes another member's token, unless it has been renewed since it had this value.
     pub(super) async fn revoke(&self, token: &str) -> Result<(), WitnessError> {
         let (stored, version) = self.read().await?.unzip();
         if stored.unwrap_or_default() == token {
@@ -167,7 +168,7 @@ impl Claim {
                 .location
                 .put(&self.name, REVOKED_TOKEN, version)
                 .await?;
-            if written.is_some() || self.token().await? == REVOKED_TOKEN {
+            if written.is_some() || self.stored().await? == REVOKED_TOKEN {
                 return Ok(());
             }
         }
@@ -175,7 +176,7 @@ impl Claim {
     }
 
     fn file_error(&self, error: io::Error) -> WitnessError {
-        WitnessError::ClaimFile {
+        WitnessError::TokenFile {
             path: self.path.clone(),
             source: Arc::new(error),
         }

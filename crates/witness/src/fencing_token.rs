@@ -1,10 +1,10 @@
-//! A member's claim, which keeps copies of its data away from the witness: a clone, or a disk that
-//! was rolled back.
+//! A member's fencing token, which keeps copies of its data away from the witness: a clone, or a
+//! disk that was rolled back.
 //!
-//! The member has a random token both on its disk and in the store, and replaces it regularly by
-//! compare-and-swap. Of two copies, only the one that replaces it first keeps a valid one. A new
-//! token is saved before it is written to the store, so that neither a crash nor a write with an
-//! unknown outcome costs the claim.
+//! The token is random. The member has it both on its disk and in the store, and replaces it
+//! regularly by compare-and-swap. Of two copies, only the one that replaces it first keeps a valid
+//! one. A new token is saved before it is written to the store, so that neither a crash nor a write
+//! with an unknown outcome loses it.
 
 /// What `etcd cluster recover` stores in place of a token.
 pub const REVOKED_TOKEN: &str = "revoked";
@@ -20,16 +20,16 @@ pub struct Tokens {
 
 /// Why a member must not use the witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ClaimLost {
+pub enum TokenLost {
     Missing,
     Revoked,
     /// The stored token is another copy's, or an outdated one.
     Superseded,
 }
 
-impl ClaimLost {
-    /// Whether another process may be acknowledging writes. A copy cannot use a missing claim
-    /// either.
+impl TokenLost {
+    /// Whether another process may be acknowledging writes. A copy cannot use a missing fencing
+    /// token either.
     pub fn is_fencing(self) -> bool {
         self != Self::Missing
     }
@@ -37,16 +37,16 @@ impl ClaimLost {
 
 impl Tokens {
     /// Compares with the stored token, and returns the tokens with that as the current one.
-    pub fn verified(self, stored: Option<&str>) -> Result<Self, ClaimLost> {
+    pub fn verified(self, stored: Option<&str>) -> Result<Self, TokenLost> {
         match stored {
             None if self.current.is_none() => Ok(self),
-            None => Err(ClaimLost::Missing),
-            Some(REVOKED_TOKEN) => Err(ClaimLost::Revoked),
+            None => Err(TokenLost::Missing),
+            Some(REVOKED_TOKEN) => Err(TokenLost::Revoked),
             Some(token) if self.current.as_deref() == Some(token) || self.next == token => {
                 let current = Some(token.to_owned());
                 Ok(Self { current, ..self })
             }
-            Some(_) => Err(ClaimLost::Superseded),
+            Some(_) => Err(TokenLost::Superseded),
         }
     }
 

@@ -1,12 +1,12 @@
-//! The model of a claim: a member, a copy of its disk from any moment, and `etcd cluster recover`,
-//! around the real [`Tokens`].
+//! The model of a fencing token: a member, a copy of its disk from any moment, and
+//! `etcd cluster recover`, around the real [`Tokens`].
 //!
 //! Each access to the disk or the store is a step. Any process may crash between two, and its write
 //! may arrive afterwards.
 
 use stateright::{Checker, Model, Property};
 
-use crate::{ClaimLost, REVOKED_TOKEN, Tokens};
+use crate::{REVOKED_TOKEN, TokenLost, Tokens};
 
 const TOKENS_MAX: u8 = 4;
 
@@ -49,7 +49,7 @@ enum Step {
 }
 
 impl State {
-    fn verify(&self, at: usize) -> Result<Tokens, ClaimLost> {
+    fn verify(&self, at: usize) -> Result<Tokens, TokenLost> {
         let stored = self.stored.as_ref().map(|(token, _)| token.as_str());
         self.copies[at].0.clone().verified(stored)
     }
@@ -86,9 +86,9 @@ impl State {
     }
 }
 
-struct Claims;
+struct FencingTokens;
 
-impl Model for Claims {
+impl Model for FencingTokens {
     type State = State;
     type Action = Step;
 
@@ -128,15 +128,15 @@ impl Model for Claims {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("some copy keeps the claim", |_, it: &State| {
+            Property::always("some copy keeps a valid token", |_, it: &State| {
                 it.is_revoked || (0..it.copies.len()).any(|at| it.verify(at).is_ok())
             }),
             Property::always("the copy that renews second is fenced", |_, it: &State| {
-                let is_fenced = |at| it.verify(at).is_err_and(ClaimLost::is_fencing);
+                let is_fenced = |at| it.verify(at).is_err_and(TokenLost::is_fencing);
                 it.winner.is_none_or(|winner| is_fenced(1 - winner))
             }),
             Property::always("a revocation is final", |_, it: &State| {
-                let is_revoked = |at| it.verify(at) == Err(ClaimLost::Revoked);
+                let is_revoked = |at| it.verify(at) == Err(TokenLost::Revoked);
                 !it.is_revoked || (0..it.copies.len()).all(is_revoked)
             }),
             Property::sometimes("the copy wins", |_, it: &State| it.winner == Some(1)),
@@ -148,8 +148,8 @@ impl Model for Claims {
 }
 
 #[test]
-fn at_most_one_copy_keeps_a_claim() {
-    let checker = Claims.checker().spawn_dfs().join();
-    println!("claims: {} states", checker.unique_state_count());
+fn at_most_one_copy_keeps_a_valid_fencing_token() {
+    let checker = FencingTokens.checker().spawn_dfs().join();
+    println!("fencing tokens: {} states", checker.unique_state_count());
     checker.assert_properties();
 }
