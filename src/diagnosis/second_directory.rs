@@ -1,8 +1,8 @@
 //! Detects a `member` directory both in a directory and in the subdirectory where a distribution's
 //! etcd keeps it.
 //!
-//! The packages up to 0.3.0 moved data between the two, after which a service could bootstrap an
-//! empty cluster at the old path.
+//! On a host that has had a package up to 0.3.0, one of the two may hold the data, and the other an
+//! empty cluster that a service has bootstrapped.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

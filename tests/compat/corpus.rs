@@ -97,7 +97,7 @@ fn print(recording: &Recording) -> String {
     text
 }
 
-/// Otherwise a recording would change or lose what earlier releases had.
+/// Otherwise a recording would change or lose the entries of earlier releases.
 #[test]
 fn a_file_is_written_as_it_was_read() {
     for file in fs::read_dir(path("corpus")).unwrap() {

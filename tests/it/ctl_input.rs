@@ -26,7 +26,7 @@ fn etcdctl(member: &Member, line: &[u8], input: &[u8], error: &str) {
 fn only_new_passwords_must_be_utf8() {
     let member = Member::start(&["--bcrypt-cost=4"]);
     let run = |line: &[u8], error: &str| etcdctl(&member, line, b"p\xe4\np\xe4\n", error);
-    // What earlier releases made of that input.
+    // That input, as the data of earlier releases stores it.
     run("user add root:p\u{fffd}".as_bytes(), "");
     run(b"user add u:p\xe4", "invalid UTF-8");
     run(b"user add u --new-user-password=p\xe4", "invalid UTF-8");

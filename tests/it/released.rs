@@ -1,4 +1,4 @@
-//! Data that earlier releases have stored.
+//! The stored data of earlier releases.
 
 use std::process::Command;
 

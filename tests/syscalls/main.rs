@@ -35,7 +35,7 @@ use operations::Operation;
 use program::Run;
 use server::Acknowledged;
 
-/// Faults that have revealed a bug. Each sample has them.
+/// Regression cases. Each sample has these faults.
 const REGRESSIONS: &[&str] = &[
     "defragmentation: EIO at sync_file_range 1 of m/member/snap/db.new",
     "migration: EIO from read 1 of m/member/state.redb.new",

@@ -75,7 +75,7 @@ fn crashed_member(run: &Run, keys: &mut Acknowledged) -> Result<()> {
     })
 }
 
-/// As release 0.1.0 left it. Its log no longer has all entries.
+/// A member in the layout of release 0.1.0. Its log no longer has all entries.
 fn staged_member(run: &Run, keys: &mut Acknowledged) -> Result<()> {
     backup(run, keys)?;
     fs::remove_dir_all(run.path("m"))?;

@@ -31,8 +31,8 @@ impl Archive {
         }
     }
 
-    /// Compares timelines whose logs no longer overlap, as in an archive that an earlier release
-    /// has pruned. Until the next compaction, the next snapshot of `longer` has all revisions of
+    /// Compares timelines whose logs no longer overlap, as in a pruned archive of an earlier
+    /// release. Until the next compaction, the next snapshot of `longer` has all revisions of
     /// `shorter`.
     async fn has_revisions_of(
         &self,

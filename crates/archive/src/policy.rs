@@ -91,8 +91,8 @@ pub fn policy_of<'a>(records: impl IntoIterator<Item = &'a RetentionRecord>) -> 
     retentions.reduce(Retention::longest)
 }
 
-/// A record for the retention that an archive's snapshots show, if that is longer than `least`: an
-/// archiver of an earlier release was configured with it, or the records were lost.
+/// A record for the retention that an archive's snapshots show, if that is longer than `least`: the
+/// archives of earlier releases have no records, and records may be lost.
 pub(super) fn inherited(
     catalog: &Catalog,
     own: TimelineId,

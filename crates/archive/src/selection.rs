@@ -43,7 +43,7 @@ impl Catalog {
     pub(super) fn select(&self, wanted: &RecoveryOptions) -> Result<Vec<&Timeline>, RecoveryError> {
         let mut timelines = self.selected(wanted.selector.as_deref())?;
         timelines.retain(|timeline| timeline.ends().is_some());
-        // An archive that 0.5.0 has written may hold the timeline of a drill.
+        // An archive of 0.5.0 may hold the timeline of a drill.
         timelines
             .retain(|timeline| wanted.selector.is_some() || !timeline.id.cluster_id.is_drill());
         self.require_one_cluster(&timelines)?;

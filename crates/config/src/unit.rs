@@ -464,8 +464,8 @@ impl Unit {
             || is_below(path, self.managed("STATE_DIRECTORY"))
     }
 
-    /// Whether a drop-in for the packaged unit relies on the `StateDirectory=` that it had up to
-    /// 0.3.0. An upgrade from such a release keeps the operator's drop-ins.
+    /// Whether a drop-in for the packaged unit relies on a `StateDirectory=` that the unit lacks.
+    /// Drop-ins for the units of releases up to 0.3.0 may, and an upgrade keeps them.
     pub(super) fn lacks_state_directory(&self) -> bool {
         let path = Path::new(lookup(&self.variables, "STATE_DIRECTORY"));
         path.is_absolute()

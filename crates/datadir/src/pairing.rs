@@ -44,8 +44,8 @@ fn compare(
         (Some(id), other) => Some(id) != other,
         (None, Some(id)) if id.is_of_snapshot() => {
             let applied = (database.applied_index, database.applied_term);
-            // Otherwise an earlier release may have omitted the ID, or a crash has followed the
-            // creation of the database.
+            // Otherwise the database may be of an earlier release and lack the ID, or a crash has
+            // followed its creation.
             database.cluster_id.is_some()
                 || applied.0 > 0 && wal::requires_restore_id(disk, wal_dir)
                 || wal::salvage(disk, wal_dir, applied)?.log.hard_state.term == RESTORED_TERM

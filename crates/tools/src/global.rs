@@ -410,7 +410,7 @@ pub(crate) fn user_and_password(
         Some((user, password)) => (user.to_owned(), password.to_owned()),
         None => {
             let password = prompt::password(prompt)?;
-            // Stored passwords that earlier releases have set had invalid UTF-8 replaced like this.
+            // In the stored passwords of earlier releases, invalid UTF-8 is replaced like this.
             (user, String::from_utf8_lossy(&password).into_owned())
         }
     };

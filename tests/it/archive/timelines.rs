@@ -308,8 +308,8 @@ fn the_archives_of_recorded_releases_are_restored() {
     }
 }
 
-/// As 0.3.0 leaves it: a host has begun a parallel timeline and is lost, and retention has deleted
-/// the other one's log of that time.
+/// As in an archive of 0.3.0: a host has begun a parallel timeline and is lost, and retention has
+/// deleted the other one's log of that time.
 #[test]
 fn a_parallel_timeline_needs_no_choice_if_a_later_snapshot_has_its_revisions() {
     for is_same_history in [true, false] {

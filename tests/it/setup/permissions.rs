@@ -37,7 +37,7 @@ fn only_recorded_permissions_are_revoked_and_all_others_are_reported() {
     host.etcd(INIT);
     let (mut model, mut reached) = (BTreeMap::<_, Grant>::new(), BTreeSet::new());
     for name in NAMES {
-        // As with 0.6.0, which recorded nothing.
+        // As in the data of 0.6.0, which has no record.
         host.etcd(&format!("cert issue {name} --prefix /a/"));
         model.entry((name, "/a/")).or_default().is_writable = Some(true);
     }

@@ -72,7 +72,7 @@ fn a_file_is_restored_above_the_revisions_of_lost_data() {
         &format!("{restore} --bump-revision 1000000000"),
         "may have seen",
     );
-    // As after a restore by an earlier release.
+    // The journals of earlier releases lack this entry.
     fs::remove_file(a.path("var/lib/etcd-cluster/revision")).unwrap();
     a.etcd(&restore);
     assert!(put(&a, "2") > seen);

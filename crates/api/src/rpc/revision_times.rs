@@ -5,8 +5,9 @@
 //! The file is not synced: after a power failure the last pairs may be missing, and the changes of
 //! those minutes have no timestamp.
 //!
-//! A second area of the file has each pair's position in the log. Earlier releases neither read nor
-//! write it, so its records repeat the revision, which shows whether they still belong to the pair.
+//! A second area of the file has each pair's position in the log. In the files of earlier releases
+//! it is missing or stale, so its records repeat the revision, which shows whether they belong to
+//! the pair.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,10 +31,10 @@ pub(super) struct RevisionTime {
     pub(super) revision: i64,
     /// When it was proposed, in milliseconds since 1970; 0 if unknown.
     pub(super) time: i64,
-    /// The applied index; 0 if an earlier release recorded it.
+    /// The applied index; 0 in the records of earlier releases.
     pub(super) index: u64,
-    /// When this member observed it, in milliseconds since 1970; 0 if an earlier release recorded
-    /// it.
+    /// When this member observed it, in milliseconds since 1970; 0 in the records of earlier
+    /// releases.
     pub(super) observed: i64,
 }
 

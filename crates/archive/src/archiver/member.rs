@@ -121,8 +121,8 @@ impl Upstream {
     /// The position after the entries `first..=last`, which the member must have applied. `None`
     /// without an anchor among them.
     ///
-    /// The second position ignores redactions. Archivers before 0.3.0 have named their files with
-    /// that digest, and their timelines can still be continued.
+    /// The second position ignores redactions. Files from before 0.3.0 have that digest in their
+    /// names, and their timelines can be continued.
     async fn read(&self, first: u64, last: u64) -> Result<Option<[LogPosition; 2]>, MemberError> {
         let (_, mut entries) = self.follow(first).await?;
         let mut position = LogPosition::default();

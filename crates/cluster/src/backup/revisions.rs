@@ -40,8 +40,8 @@ fn of_earlier_data(host: &Host, config: &Config) -> Outcome<i64> {
     let member_dir = config.member.member_dir();
     let mut databases =
         Vec::from_iter(data::metadata(config).is_none().then(|| member_dir.clone()));
-    // The journal has no revision after `leave`, or if an earlier release has set the data aside,
-    // so that data is read instead.
+    // The journal has no revision after `leave`, nor does that of an earlier release, so the data
+    // that was set aside is read instead.
     let recorded = recorded(host)?;
     if recorded.is_none() {
         databases.extend(data::earlier(&member_dir));

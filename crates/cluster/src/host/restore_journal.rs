@@ -1,7 +1,7 @@
 //! The record of this host's latest restore, by which a repeated command resumes it, or does
 //! nothing.
 //!
-//! Entries that earlier releases have left lack [`Progress::details`] and [`Progress::previous`].
+//! Entries of earlier releases lack [`Progress::details`] and [`Progress::previous`].
 
 use serde::{Deserialize, Serialize};
 

@@ -41,8 +41,8 @@ pub(super) async fn reject(
     own: &HostDetails,
     is_unused: bool,
 ) -> Outcome {
-    // Releases up to 0.5.0 write no `LEFT` entry, so only the data that was set aside shows that
-    // the host has left.
+    // Journals of releases up to 0.5.0 have no `LEFT` entry, so only the data that was set aside
+    // shows that the host has left.
     let earlier = data::earlier(&config.member.member_dir());
     if host.read_journal::<()>(LEFT)?.is_some()
         || earlier

@@ -134,8 +134,8 @@ async fn after_unpacking(host: &Host, is_upgrade: bool) -> Outcome {
     set_up::run(host).await
 }
 
-/// The removal of another etcd package, or of 0.3.0, has renamed the settings, without which the
-/// member may not find its data.
+/// Restores the settings that rpm renames when it removes another etcd package, or 0.3.0. Without
+/// them, the member may not find its data.
 fn recover_renamed_settings(host: &Host) -> Outcome {
     let renamed = |name: &str| host.path(&format!("{name}.rpmsave"));
     let is_renamed = |name: &&str| renamed(name).exists() && !host.path(name).exists();

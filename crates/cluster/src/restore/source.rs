@@ -572,8 +572,7 @@ fn arguments(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
         ("at", options.at.clone()),
         ("revision", number(options.revision)),
         ("index", number(options.index)),
-        // The old name of `--timeline` is kept, because these arguments are compared with the
-        // journals of earlier releases.
+        // These arguments are compared with stored journals, in which `--timeline` has this name.
         ("chain", options.timeline.clone()),
     ];
     Ok(flags

@@ -34,8 +34,8 @@ pub struct KvHash {
     /// The last revision covered.
     pub revision: i64,
     /// Another hash of the same data, which only a revision that deletes all keys can have. A
-    /// member of any release computes it until it has applied the compaction at that revision, and
-    /// releases up to 0.2.0+d6e76ab have recorded it. A mismatch with another member is then no
+    /// member computes it until it has applied the compaction at that revision, and the records of
+    /// releases up to 0.2.0+d6e76ab contain it. A mismatch with another member is then no
     /// evidence of corruption.
     pub legacy_hash: Option<u32>,
 }

@@ -74,8 +74,8 @@ fn run_workloads(limits: &'static StoreLimits) {
     }
 }
 
-/// Earlier releases could keep any older revision of a key, or none, instead of the one at the
-/// compact revision.
+/// A database of an earlier release may have any older revision of a key, or none, instead of the
+/// one at the compact revision.
 #[test]
 fn a_wrongly_pruned_database_opens_and_a_compaction_repairs_it() {
     let op = |is_put| {

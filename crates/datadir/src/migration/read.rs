@@ -196,7 +196,7 @@ fn member(
         .restore_id
         .is_some_and(RestoreId::is_of_snapshot);
     let offline = database.file.offline().map_err(Rejection::Database)?;
-    // `etcdutl snapshot save` applies the whole log. In earlier releases, it leaves no marker.
+    // `etcdutl snapshot save` applies the whole log. The files of earlier releases have no marker.
     let may_be_uncommitted = applied > commit.max(start.index)
         && (offline.is_some() || term_at(applied) == Some(database.term));
     let doubt = if is_restored && !database.is_snapshot_file() {

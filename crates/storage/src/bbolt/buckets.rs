@@ -57,8 +57,8 @@ impl File {
         Ok(pages)
     }
 
-    /// Whether a bucket has a branch page with one child, as earlier releases wrote. All rows can
-    /// be read, but bbolt panics when it deletes below that page.
+    /// Whether a bucket has a branch page with one child, as in files of earlier releases. All rows
+    /// can be read, but bbolt panics when it deletes below that page.
     pub fn has_single_child_branch(&self) -> Result<bool, BboltError> {
         for (_, bucket) in self.buckets()? {
             let mut walk = Walk::new(self, bucket.0);

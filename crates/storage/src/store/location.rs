@@ -315,7 +315,7 @@ mod tests {
     use crate::store::{Checkpoint, Mark, PAGE_CACHE_BYTES, Store, Unfinished};
     use etcd_base::disk::{Fault, RealDisk, SimulatedDisk};
 
-    /// A directory as earlier releases left it.
+    /// A directory in the layout of earlier releases.
     fn staged(member_dir: &Path, applied_index: u64) {
         fs::create_dir_all(member_dir).unwrap();
         let mut store = Store::create(Arc::new(RealDisk), member_dir, PAGE_CACHE_BYTES).unwrap();

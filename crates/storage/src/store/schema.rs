@@ -30,8 +30,8 @@ pub(super) const ABOUT_FORMAT: &str = "format";
 /// In [`ABOUT`]: total size of all keys and values in the other tables.
 pub(super) const ABOUT_CONTENT_BYTES: &str = "content_bytes";
 /// In [`ABOUT`]: the [`RestoreId`](etcd_base::types::RestoreId) of the log that goes with the
-/// database. Missing unless the cluster was restored. Earlier releases also omit it on members that
-/// joined later or were migrated.
+/// database. Missing unless the cluster was restored. In the data of earlier releases, it is also
+/// missing on members that joined later or were migrated.
 pub(super) const ABOUT_RESTORE: &str = "restore";
 /// In [`ABOUT`]: the ID of the member that last started with the database. Missing in those of
 /// earlier releases.

@@ -142,9 +142,9 @@ pub fn newest_snapshot(
         let marks = marks_of(disk, dir, *name, names.last() == Some(name))?.snapshots;
         let marks = marks.into_iter().filter(|mark| mark.index <= index_max);
         newest = marks.chain(newest).max_by_key(|mark| mark.index);
-        // Earlier releases could record an old checkpoint after a newer snapshot, so an earlier
-        // segment may have a later record. The log can only be read from one that precedes this
-        // segment.
+        // In the logs of earlier releases, an old checkpoint may follow a newer snapshot, so an
+        // earlier segment may have a later record. The log can only be read from one that precedes
+        // this segment.
         index_max = index_max.min(name.first_index.saturating_sub(1));
         let is_final = |mark: &WalSnapshot| {
             mark.index >= index_max || is_mutated(Mutation::OutdatedCheckpointRecord)

@@ -1,8 +1,8 @@
 //! A file beside the segments that says that the log's database has the restore ID (ADR 43).
 //!
-//! Earlier releases, which may lose that ID, delete a file of this name when they open the log, as
-//! an unused segment. They would reject a new field in its records. etcd's own file of this name is
-//! empty or preallocated, and it reuses one that has only zeros.
+//! It has the name of an unused segment, so a program that does not know it, and may lose that ID,
+//! discards it. Such a program would reject a new field in the log's records. etcd's own file of
+//! this name is empty or preallocated, and it reuses one that has only zeros.
 
 use std::io;
 use std::path::Path;

@@ -27,7 +27,8 @@ pub fn known_archive(state: &Path, location: &str) -> Option<KnownDirectory> {
     (!is_bucket(location)).then_some(known)
 }
 
-/// Creates the first record. 0.7.0 has named its location only in the result of a verification.
+/// Creates the first record. The state of 0.7.0 names its location only in the result of a
+/// verification.
 pub(super) fn migrate_records(state: &Path) -> io::Result<()> {
     let records = archive_records(state);
     let has_archived = state.join(LAST_SENT).exists();

@@ -108,7 +108,7 @@ pub(crate) fn is_too_large(error: &Error) -> bool {
         || matches!(error, Error::Rpc { code: Code::ResourceExhausted, text } if text.contains("larger than max"))
 }
 
-/// Whether the server lacks an RPC, as upstream etcd and earlier releases do.
+/// Whether the server lacks an RPC, as upstream etcd and 0.7.0 do.
 pub(super) fn is_unimplemented(error: &Error) -> bool {
     matches!(
         error,

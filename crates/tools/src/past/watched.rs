@@ -81,8 +81,8 @@ pub(super) async fn changes(
     Ok(whole.unwrap_or_default())
 }
 
-/// Earlier versions report progress before they have sent the changes. A server that does not
-/// tell a user its version is newer.
+/// Earlier versions of etcd report progress before they have sent the changes. A server that does
+/// not tell a user its version is newer.
 async fn require_exact_progress(cluster: &Connected) -> Result<(), Failure> {
     let status = cluster.client.status(StatusRequest {}, cluster.deadline());
     let version = match status.await {

@@ -108,7 +108,7 @@ pub(super) struct Cluster {
     pub(super) delayed: Option<Record>,
     /// The voters before the first membership change.
     pub(super) initial: u8,
-    /// The members that vote and engage in two swaps, as earlier releases do.
+    /// The members that vote and engage in two swaps, instead of asking to hold with their vote.
     pub(super) plain_voters: u8,
     /// If there is a copy: the tokens on its disk, and the token in the store.
     pub(super) copy: Option<(Tokens, String)>,

@@ -50,7 +50,7 @@ fn the_rules_hold_for_two_members() {
 }
 
 #[test]
-fn the_rules_hold_beside_an_earlier_release() {
+fn the_rules_hold_beside_a_member_that_votes_without_holding() {
     let model = Check {
         plain_voters: B,
         ..model(&[A | B | W])

@@ -91,7 +91,7 @@ impl Year {
         sleep(Duration::from_secs(12)).await;
     }
 
-    /// Builds an archive without a retention record, as earlier releases have left it, and then
+    /// Builds an archive without a retention record, like those of earlier releases, and then
     /// restarts its archiver with the defaults.
     async fn run_earlier_release(&mut self) {
         self.reach("earlier release");

@@ -1,8 +1,8 @@
 //! Reconciles the membership with the raft configuration that was stored or sent with it (ADR 48).
 //!
-//! Either can be stale: the configuration by a fault of earlier releases, the membership if it came
-//! from etcd 3.5. A member only ever advances from learner to voter to removed, so the later of its
-//! two states is the true one.
+//! Either can be stale: the configuration in the data of earlier releases, the membership if it
+//! came from etcd 3.5. A member only ever advances from learner to voter to removed, so the later
+//! of its two states is the true one.
 
 use crate::node::error::StartError;
 use crate::node::startup::error::UnusableData;

@@ -243,7 +243,7 @@ mod tests {
             to,
             from,
             term: 100,
-            // Earlier releases can send a wrong configuration. The membership counts.
+            // A wrong configuration: the membership counts.
             snapshot: Some(snapshot(metadata.index, metadata.term, vec![from])),
             ..Message::default()
         };

@@ -24,7 +24,7 @@ impl MemberPaths {
         let variables = configured_variables().unwrap_or_default();
         let wal = PathBuf::from(variable(WAL_VARIABLE, &variables)?);
         let member = variable(DATA_VARIABLE, &variables).map(|it| Path::new(&it).join("member"));
-        // A set-up of 0.7.0 has recorded only the WAL directory.
+        // A set-up of 0.7.0 records only the WAL directory.
         let parent = wal
             .parent()
             .filter(|it| it.join("snap").is_dir() && wal.ends_with("wal"));

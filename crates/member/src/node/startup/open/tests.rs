@@ -12,7 +12,8 @@ use etcd_datadir::pairing::Mismatch;
 struct Files(Arc<dyn Disk>);
 
 impl Files {
-    /// Creates a member as an earlier release leaves one that has joined: its database has no IDs.
+    /// Creates a member that has joined. As in the data of earlier releases, its database has no
+    /// IDs.
     fn create(&self, directory: &str, (own, founder): (u64, u64), restore_id: u64) {
         let founder = Member {
             id: founder,
