@@ -59,7 +59,7 @@ impl World {
             .expect_success()
     }
 
-    fn log_in(&mut self, runtime: &tokio::runtime::Runtime) {
+    fn log_in_with_grpc(&mut self, runtime: &tokio::runtime::Runtime) {
         use etcd_base::pb::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
         self.etcdctl("auth enable --user=root:p");
         for name in ["root", "permitted", "stranger"] {
@@ -212,7 +212,7 @@ fn surface(
             }
         }
         world.etcdctl("role grant-permission permitted readwrite k l");
-        world.log_in(&runtime);
+        world.log_in_with_grpc(&runtime);
     }
     let data_dir = in_directory("--data-dir=@proxy");
     let proxy_tls = in_directory("--cacert=@ca --cert=@nameless --key=@nameless.key");
@@ -341,7 +341,7 @@ fn surface(
                 let routes = surface.entry((listener.name, visitor)).or_default();
                 routes.entry(probe.route).or_default().push_str(&text);
                 if probe.route.ends_with("/AuthDisable") && deployment.has_users {
-                    world.log_in(&runtime);
+                    world.log_in_with_grpc(&runtime);
                 }
             }
         }
