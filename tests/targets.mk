@@ -146,7 +146,8 @@ lock: deps
 doctor: deps
 	$(TEST) --test ctl -- doctor
 
-## load       test the server (or ETCD=path) with etcd's Go client; SCENARIO=name, steady load for $(SECONDS) s
+## load       test the server (or ETCD=path) with etcd's Go client; SCENARIO=name, steady load for $(SECONDS) s;
+##            PROXY=path of another gRPC proxy, OTHER=path for one member of Failover
 load: deps
 ifeq ($(SCENARIO),Faults)
 	$(MAKE) chaos OUTAGES=1 AUTH=no LEASES=0
@@ -169,7 +170,7 @@ soak: deps
 		-seconds $(if $(filter file,$(origin SECONDS)),3600,$(SECONDS)) -samples $(abspath $(SAMPLES))
 
 ## fleet      send the load of $(NODES) Kubernetes nodes to one and three members, with maintenance, and check the watches;
-##            needs root; NODES=number, MEMBERS=1 or 3, ETCD=path for comparison, FLAGS as in docs/internals/testing.md
+##            needs root; NODES=number, MEMBERS=1 or 3, ETCD=path for comparison, FLAGS=-help lists the flags
 FLEET = $(abspath $(or $(CARGO_TARGET_DIR),target)/fleet)
 fleet: deps
 	@packaging/deps load

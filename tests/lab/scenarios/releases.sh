@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
-# docs/upgrade.md: members of the previous release beside this one's, and releases before 0.7.0.
+# docs/upgrade.md and docs/reference/releases.md: members of the previous release beside this one's, and releases before 0.7.0.
 
 # installation FORMAT DIRECTORY: prints the command that installs those packages, whichever are installed.
 installation() {
