@@ -129,7 +129,11 @@ func selectFaults(names []string) (selected []fault, err error) {
 	for _, name := range names {
 		i := slices.IndexFunc(faults, func(f fault) bool { return f.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("there is no fault %q; docs/internals/chaos.md lists them", name)
+			var known []string
+			for _, f := range faults {
+				known = append(known, f.name)
+			}
+			return nil, fmt.Errorf("there is no fault %q; choose from %v", name, known)
 		}
 		selected = append(selected, faults[i])
 	}

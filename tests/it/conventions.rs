@@ -23,16 +23,10 @@ fn bash(script: &str) -> Result<String, String> {
     }
 }
 
-/// Every command in the generated reference.
+/// Every command that has no subcommands, as `make reference` has found them.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    let pages = [
-        include_str!("../../docs/reference/etcd.md"),
-        include_str!("../../docs/reference/etcdctl.md"),
-        include_str!("../../docs/reference/etcdutl.md"),
-    ];
-    let lines = pages.into_iter().flat_map(str::lines);
-    let cells = lines.filter_map(|line| line.strip_prefix("| `")?.split('`').next());
-    cells.filter(|it| it.starts_with("etcd"))
+    let lines = include_str!("commands.txt").lines();
+    lines.filter(|it| !it.starts_with('#'))
 }
 
 /// Every command and their parents, with the name and the value type of each flag in their help.

@@ -1,8 +1,7 @@
-//! The flags of earlier versions of etcd, and the tables of `docs/reference/compatibility.md`.
+//! The flags of earlier versions of etcd, and the options in `docs/reference/compatibility.md`.
 
 use super::super::gates::GATES;
 use super::super::legacy::VALUES;
-use super::super::options::Opt;
 use super::super::support::Support;
 use super::*;
 
@@ -46,57 +45,41 @@ fn a_renamed_option_has_the_type_of_its_successor() {
     }
 }
 
-/// `UPDATE_GOLDENFILES=1` rewrites them.
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/reference/compatibility.md"
+);
+
+/// `UPDATE_GOLDENFILES=1` rewrites the table of earlier options.
 #[test]
 fn the_page_of_differences_has_the_option_table() {
-    let rows = |text: &dyn Fn(&Opt) -> Option<String>| -> String {
-        let row = |option: &Opt| Some(format!("| `{}` | {} |\n", option.name, text(option)?));
-        OPTIONS.iter().filter_map(row).collect()
-    };
-    let inert = |support| match support {
-        Support::NoEffect(reason) => Some(reason.to_owned()),
-        _ => None,
-    };
-    let gates = GATES.iter().filter_map(|gate| {
-        Some(format!(
-            "| feature gate `{}` | {} |\n",
-            gate.name,
-            inert(gate.support)?
-        ))
+    const HEADING: &str = "| Option of etcd 3.4 to 3.6 | Replacement |";
+    let page = std::fs::read_to_string(PAGE).unwrap();
+    let is_inert = |support: Support| matches!(support, Support::NoEffect(_));
+    let options = OPTIONS
+        .iter()
+        .filter(|it| it.on_command_line && (it.beyond || is_inert(it.support)));
+    let gates = GATES.iter().filter(|it| is_inert(it.support));
+    for name in options.map(|it| it.name).chain(gates.map(|it| it.name)) {
+        assert!(page.contains(&format!("`{name}`")), "{name}");
+    }
+
+    let earlier = OPTIONS.iter().filter_map(|option| {
+        let text = match option.support {
+            Support::Removed(reason) => format!("no effect: {reason}"),
+            Support::Gate(gate) => format!("feature gate `{gate}`"),
+            support => format!("`{}`", support.successor()?),
+        };
+        Some(format!("| `{}` | {text} |\n", option.name))
     });
     let values = VALUES.map(|(name, old, new)| format!("| `{name}={old}` | `{name}={new}` |\n"));
-    let earlier = rows(&|option| match option.support {
-        Support::Removed(reason) => Some(format!("no effect: {reason}")),
-        Support::Gate(gate) => Some(format!("feature gate `{gate}`")),
-        support => Some(format!("`{}`", support.successor()?)),
-    });
-    let tables = [
-        (
-            "| Option | Description |",
-            rows(&|option| option.beyond.then(|| option.meaning.to_owned())),
-        ),
-        (
-            "| Option | Why it has no effect |",
-            rows(&|option| inert(option.support)) + &gates.collect::<String>(),
-        ),
-        (
-            "| Option of etcd 3.4 to 3.6 | Replacement |",
-            earlier + &values.concat(),
-        ),
-    ];
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/reference/compatibility.md"
-    );
-    let page = std::fs::read_to_string(path).unwrap();
+    let rows: String = earlier.chain(values).collect();
+    let start = page.find(HEADING).expect(HEADING);
+    let end = start + page[start..].find("\n\n").expect("a paragraph follows") + 1;
     let mut expected = page.clone();
-    for (heading, rows) in tables {
-        let start = expected.find(heading).expect(heading);
-        let end = start + expected[start..].find("\n\n").expect("a paragraph follows") + 1;
-        expected.replace_range(start..end, &format!("{heading}\n|---|---|\n{rows}"));
-    }
+    expected.replace_range(start..end, &format!("{HEADING}\n|---|---|\n{rows}"));
     match std::env::var_os("UPDATE_GOLDENFILES") {
-        Some(_) => std::fs::write(path, expected).unwrap(),
+        Some(_) => std::fs::write(PAGE, expected).unwrap(),
         None => assert!(page == expected, "run this test with UPDATE_GOLDENFILES=1"),
     }
 }
