@@ -137,6 +137,9 @@ install:
 	install -m 0644 config/etcd.conf.yml $(DESTDIR)$(DOC_DIR)/
 	install -D -m 0644 -t $(DESTDIR)$(DOC_DIR)/monitoring packaging/monitoring/etcd.rules.yml \
 		packaging/monitoring/etcd.dashboard.json
+	for file in inspectpb/inspection archivepb/archive etcdserverpb/rpc mvccpb/kv authpb/auth; do \
+		install -D -m 0644 proto/$$file.proto $(DESTDIR)$(DOC_DIR)/proto/$$file.proto || exit 1; \
+	done
 	for page in etcd.8 etcd-gateway.8 etcd-grpc-proxy.8 etcd.conf.5 etcdctl.1 etcdutl.1; do \
 		install -D -m 0644 $(ASSETS)/$$page $(DESTDIR)$(MAN_DIR)/man$${page##*.}/$$page || exit 1; \
 	done
