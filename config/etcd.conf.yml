@@ -48,7 +48,7 @@
 # Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity.
 #memory-mlock: false
 
-# Memory for clients' requests, responses and watch buffers (0: an eighth of the cgroup's limit, or of physical memory).
+# Memory in bytes for clients' requests, responses and watch buffers (0: an eighth of the cgroup's memory limit, or of physical memory if there is none).
 #memory-budget-bytes: 0
 
 # Database size in bytes above which writes are refused and an alarm is raised (0: 2 GiB, negative: no quota).
@@ -69,13 +69,13 @@
 # Maximum size of a client request in bytes.
 #max-request-bytes: 1572864
 
-# Maximum number of concurrent streams per client connection.
+# Maximum number of concurrent streams per client connection (0: no limit).
 #max-concurrent-streams: 4294967295
 
 # Minimum interval between client pings; clients that ping more often are disconnected. No effect: the HTTP/2 library responds to pings itself, at negligible cost.
 #grpc-keepalive-min-time: 5000000000 # 5s
 
-# Idle time before the server sends a keepalive ping to a client (0: never).
+# Idle time before the server sends a keepalive ping to a client (0: never). Values below 1s count as 1s.
 #grpc-keepalive-interval: 7200000000000 # 2h
 
 # Timeout for the response to a keepalive ping, after which the client is disconnected (0: no pings).
@@ -95,7 +95,7 @@
 # Serve the web console under /console/; requires the JSON API.
 #enable-console: true
 
-# Common names of client certificates that identify the user of the console, because only browsers have them (*: all).
+# Common names of the client certificates that log a user in to the console without a password. List only certificates that are issued to browsers (*: all).
 #browser-cert-cn: []
 
 # Feature gates to set: Name=true,Name=false.
@@ -109,7 +109,7 @@
 # All members of a new cluster: name=url,name=url.
 #initial-cluster: "default=http://localhost:2380"
 
-# new to bootstrap a cluster, existing to join one; ignored if the member has data.
+# Set new to bootstrap a cluster, or existing to join one. A member that has data ignores this.
 #initial-cluster-state: "new"
 
 # Bootstrap token that distinguishes clusters with the same peer URLs.
@@ -186,43 +186,43 @@
 # Reject membership changes that would cause quorum loss.
 #strict-reconfig-check: true
 
-# Maximum cluster version; keeps a rollback to upstream etcd of that version possible.
+# Highest version to which the cluster version may rise. Set it to your upstream etcd's version to keep a rollback possible.
 #cluster-version-max: "3.7"
 
 # Run a pre-vote round before an election, so that a member that rejoins after a network partition does not disrupt the cluster.
 #pre-vote: true
 
-# Leadership moves to the healthy voter with the highest priority. May be negative.
+# Priority of this member for leadership, which moves to the healthy voter with the highest value. It may be negative.
 #leader-priority: 0
 
 # While this member is a learner, also serve linearizable reads, watches and logins.
 #read-replica: false
 
-# s3://, gs:// or az:// URL at which a cluster of two members creates its witness, with which either continues alone.
+# URL (s3://, gs:// or az://) at which a cluster of two members creates its witness. The witness lets either member continue if the other fails.
 #witness: ""
 
-# File with the AWS_*, GOOGLE_* or AZURE_* variables for the witness's bucket (empty: the one that etcd cluster witness add distributes).
+# File with the AWS_*, GOOGLE_* or AZURE_* variables for the witness's bucket (empty: the file that etcd cluster witness add copies to each host).
 #witness-credentials-file: ""
 
 # History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all).
 #auto-compaction-retention: "0"
 
-# periodic to keep history by time, revision to keep a number of revisions.
+# Set periodic to keep the history of a period, or revision to keep a number of revisions.
 #auto-compaction-mode: "periodic"
 
 # Let automatic compaction remove history within the retention period when the database is about to exceed its quota.
 #auto-compaction-early: true
 
-# Disk corruption to repair automatically: data whatever keeps the member ID; member also a corrupt WAL, by rejoining under a new ID.
+# Which disk corruption to repair automatically. With off, the member only reports it. With data, it makes all repairs that keep its member ID. With member, it also repairs a corrupt WAL by rejoining under a new ID.
 #auto-repair: "data"
 
 # Interval between background checks of the database and the WAL (0: only with etcdctl scrub).
 #scrub-interval: 86400000000000 # 24h
 
-# Migrate or join upstream etcd even if it has v2 keys, which are discarded.
+# Discard upstream etcd's v2 keys when migrating its data or joining its cluster. Without this, such keys stop the member.
 #drop-v2-keys: false
 
-# Deprecation stage of the v2 store, which this server does not implement. Stages after write-only imply drop-v2-keys. Default: write-only.
+# Deprecation stage of the v2 store, which this server does not have. The values write-only-skip-check, write-only-drop-data and gone act like drop-v2-keys. Default: write-only.
 #v2-deprecation: ""
 
 ### Security
@@ -291,13 +291,13 @@
 #  # Skip verification of the subject alternative names (SAN) in peer client certificates.
 #  skip-client-san-verification: false
 
-# Validity of self-signed certificates in years.
+# Validity of self-signed certificates in years. Values above 7000 count as 7000.
 #self-signed-cert-validity: 1
 
 # TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).
 #cipher-suites: []
 
-# Origins of other web pages that may use the server without a token (*: all).
+# Origins, as scheme://host:port, of other web pages that may use the server without a token (*: all).
 #cors: ""
 
 # Host names accepted from HTTP clients without TLS (*: all).
@@ -348,7 +348,7 @@
 # Rotate the log file when it reaches its maximum size.
 #enable-log-rotation: false
 
-# Log rotation: megabytes per file, days and number of files to keep (0: all), local time in names, gzip.
+# Log rotation, as JSON. maxsize is the megabytes per file. maxage and maxbackups are the days and the number of files to keep (0: all). localtime puts local time into file names, and compress uses gzip.
 #log-rotation-config-json: '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
 # Destination of the audit log: journal, or the path of a JSON lines file (empty: off).
@@ -391,7 +391,7 @@
 # Revisions that a compaction removes between two pauses of compaction-sleep-interval. Default: 1000.
 #compaction-batch-limit: 0
 
-# Interval between progress notifications to idle watchers. Default: 10m.
+# Interval between progress notifications to idle watchers. Values below 100ms count as 100ms. Default: 10m.
 #watch-progress-notify-interval: 0
 
 # Log a warning for entries that take longer than this to apply.
@@ -409,12 +409,12 @@
 # Interval between downgrade status checks (0: never). No effect: the leader checks every 4 seconds.
 #downgrade-check-time: 5000000000 # 5s
 
-# Number of Raft entries kept after a snapshot so that slow followers can catch up. If not set, the newest 256 MiB are also kept.
+# Number of Raft entries kept after a snapshot so that slow followers can catch up. If this is 0 or not set, the member keeps 5000 entries or the newest 256 MiB of entries, whichever is more.
 #snapshot-catchup-entries: 5000
 
 ### Unsafe feature
 
-# Force a new single-member cluster from this member's data.
+# Remove all other members, and continue as a single-member cluster with this member's data. The flag acts only once.
 #force-new-cluster: false
 
 # Disable fsync; a power failure loses data.

@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has seen {{ $value | humanize }} leader changes in 15 minutes"
-          action: "journalctl -u etcd -x explains the causes"
+          action: "Run journalctl -u etcd -x to see the causes"
       - alert: EtcdCertificateExpires
         expr: etcd_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
@@ -144,7 +144,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The data of learner {{ $labels.member }} of {{ $labels.job }} differs from the leader's"
-          action: "on its host, run: etcd cluster repair --replace"
+          action: "On the learner's host, run: etcd cluster repair --replace"
       # A partitioned member receives no backup reports, so these rules use the minimum across the cluster.
       - alert: EtcdBackupStale
         expr: min by (job) (etcd_backup_recovery_point_age_seconds{kind="continuous"}) > 120

@@ -77,7 +77,7 @@ pub(crate) const GATES: &[Gate] = &[
         Stage::Alpha,
         "persist the remaining TTL of leases",
     )
-    .no_effect("LeaseCheckpoint always persists it"),
+    .no_effect("the gate LeaseCheckpoint always persists the remaining TTL"),
     gate(
         "PriorityRequest",
         Stage::Alpha,

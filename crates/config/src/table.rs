@@ -60,7 +60,7 @@ pub const OPTIONS: &[Opt] = &[
         .deprecated("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     opt("max-wals", Uint, "5", Member, "Write-ahead log files to keep (0: all)."),
     opt("memory-mlock", Bool, "false", Member, "Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity."),
-    opt("memory-budget-bytes", Uint64, "0", Member, "Memory for clients' requests, responses and watch buffers (0: an eighth of the cgroup's limit, or of physical memory).").beyond(),
+    opt("memory-budget-bytes", Uint64, "0", Member, "Memory in bytes for clients' requests, responses and watch buffers (0: an eighth of the cgroup's memory limit, or of physical memory if there is none).").beyond(),
     opt("quota-backend-bytes", Int64, "0", Member, "Database size in bytes above which writes are refused and an alarm is raised (0: 2 GiB, negative: no quota)."),
     opt("backend-bbolt-freelist-type", Text, "", Member, "Freelist type of the bbolt backend.")
         .effectively("map")
@@ -71,11 +71,11 @@ pub const OPTIONS: &[Opt] = &[
         .no_effect(NO_BBOLT),
     opt("max-txn-ops", Uint, "128", Member, "Maximum number of operations in a transaction."),
     opt("max-request-bytes", Uint, "1572864", Member, "Maximum size of a client request in bytes."),
-    opt("max-concurrent-streams", Uint32, "4294967295", Member, "Maximum number of concurrent streams per client connection.")
+    opt("max-concurrent-streams", Uint32, "4294967295", Member, "Maximum number of concurrent streams per client connection (0: no limit).")
         .effectively("math.MaxUint32"),
     opt("grpc-keepalive-min-time", Duration, "5s", Member, "Minimum interval between client pings; clients that ping more often are disconnected.")
         .no_effect("the HTTP/2 library responds to pings itself, at negligible cost"),
-    opt("grpc-keepalive-interval", Duration, "2h", Member, "Idle time before the server sends a keepalive ping to a client (0: never)."),
+    opt("grpc-keepalive-interval", Duration, "2h", Member, "Idle time before the server sends a keepalive ping to a client (0: never). Values below 1s count as 1s."),
     opt("grpc-keepalive-timeout", Duration, "20s", Member, "Timeout for the response to a keepalive ping, after which the client is disconnected (0: no pings)."),
     opt("socket-reuse-port", Bool, "false", Member, "Set SO_REUSEPORT on listeners, so that several processes can share a port.")
         .key("socket-options.reuse-port"),
@@ -84,7 +84,7 @@ pub const OPTIONS: &[Opt] = &[
         .no_effect("it is always set"),
     opt("enable-grpc-gateway", Bool, "true", Member, "Serve the JSON API under /v3/."),
     opt("enable-console", Bool, "true", Member, "Serve the web console under /console/; requires the JSON API.").beyond(),
-    opt("browser-cert-cn", TextList, "", Member, "Common names of client certificates that identify the user of the console, because only browsers have them (*: all).")
+    opt("browser-cert-cn", TextList, "", Member, "Common names of the client certificates that log a user in to the console without a password. List only certificates that are issued to browsers (*: all).")
         .list()
         .beyond(),
     opt("raft-read-timeout", Duration, "5s", Member, "Read timeout on peer connections; at least 5s.")
@@ -95,7 +95,7 @@ pub const OPTIONS: &[Opt] = &[
     //
     opt("initial-advertise-peer-urls", UrlSet, "http://localhost:2380", Clustering, "Peer URLs to advertise to the other members."),
     opt("initial-cluster", Text, "default=http://localhost:2380", Clustering, "All members of a new cluster: name=url,name=url."),
-    opt("initial-cluster-state", Choice(&["new", "existing"]), "new", Clustering, "new to bootstrap a cluster, existing to join one; ignored if the member has data."),
+    opt("initial-cluster-state", Choice(&["new", "existing"]), "new", Clustering, "Set new to bootstrap a cluster, or existing to join one. A member that has data ignores this."),
     opt("initial-cluster-token", Text, "etcd-cluster", Clustering, "Bootstrap token that distinguishes clusters with the same peer URLs."),
     opt("advertise-client-urls", UrlSet, "http://localhost:2379", Clustering, "Client URLs to advertise."),
     opt("discovery-token", Text, "", Clustering, "Discovery service: token of the cluster to bootstrap.")
@@ -138,28 +138,28 @@ pub const OPTIONS: &[Opt] = &[
     opt("discovery-srv", Text, "", Clustering, "DNS domain whose SRV records list the members."),
     opt("discovery-srv-name", Text, "", Clustering, "Suffix of the SRV service name to query."),
     opt("strict-reconfig-check", Bool, "true", Clustering, "Reject membership changes that would cause quorum loss."),
-    opt("cluster-version-max", Choice(&["3.7", "3.6", "3.5"]), "3.7", Clustering, "Maximum cluster version; keeps a rollback to upstream etcd of that version possible.")
+    opt("cluster-version-max", Choice(&["3.7", "3.6", "3.5"]), "3.7", Clustering, "Highest version to which the cluster version may rise. Set it to your upstream etcd's version to keep a rollback possible.")
         .beyond(),
     opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a member that rejoins after a network partition does not disrupt the cluster."),
-    opt("leader-priority", Int64, "0", Clustering, "Leadership moves to the healthy voter with the highest priority. May be negative.")
+    opt("leader-priority", Int64, "0", Clustering, "Priority of this member for leadership, which moves to the healthy voter with the highest value. It may be negative.")
         .beyond(),
     opt("read-replica", Bool, "false", Clustering, "While this member is a learner, also serve linearizable reads, watches and logins.")
         .beyond(),
-    opt("witness", Text, "", Clustering, "s3://, gs:// or az:// URL at which a cluster of two members creates its witness, with which either continues alone.")
+    opt("witness", Text, "", Clustering, "URL (s3://, gs:// or az://) at which a cluster of two members creates its witness. The witness lets either member continue if the other fails.")
         .beyond(),
-    opt("witness-credentials-file", Text, "", Clustering, "File with the AWS_*, GOOGLE_* or AZURE_* variables for the witness's bucket (empty: the one that etcd cluster witness add distributes).")
+    opt("witness-credentials-file", Text, "", Clustering, "File with the AWS_*, GOOGLE_* or AZURE_* variables for the witness's bucket (empty: the file that etcd cluster witness add copies to each host).")
         .beyond(),
     opt("auto-compaction-retention", Text, "0", Clustering, "History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all)."),
-    opt("auto-compaction-mode", Text, "periodic", Clustering, "periodic to keep history by time, revision to keep a number of revisions."),
+    opt("auto-compaction-mode", Text, "periodic", Clustering, "Set periodic to keep the history of a period, or revision to keep a number of revisions."),
     opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history within the retention period when the database is about to exceed its quota.")
         .beyond(),
-    opt("auto-repair", Choice(&["off", "data", "member"]), "data", Clustering, "Disk corruption to repair automatically: data whatever keeps the member ID; member also a corrupt WAL, by rejoining under a new ID.")
+    opt("auto-repair", Choice(&["off", "data", "member"]), "data", Clustering, "Which disk corruption to repair automatically. With off, the member only reports it. With data, it makes all repairs that keep its member ID. With member, it also repairs a corrupt WAL by rejoining under a new ID.")
         .beyond(),
     opt("scrub-interval", Duration, "24h", Clustering, "Interval between background checks of the database and the WAL (0: only with etcdctl scrub).")
         .beyond(),
-    opt("drop-v2-keys", Bool, "false", Clustering, "Migrate or join upstream etcd even if it has v2 keys, which are discarded.")
+    opt("drop-v2-keys", Bool, "false", Clustering, "Discard upstream etcd's v2 keys when migrating its data or joining its cluster. Without this, such keys stop the member.")
         .beyond(),
-    opt("v2-deprecation", Stages(V2_STAGES), "", Clustering, "Deprecation stage of the v2 store, which this server does not implement. Stages after write-only imply drop-v2-keys.")
+    opt("v2-deprecation", Stages(V2_STAGES), "", Clustering, "Deprecation stage of the v2 store, which this server does not have. The values write-only-skip-check, write-only-drop-data and gone act like drop-v2-keys.")
         .effectively("write-only")
         .deprecated("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input. Later stages only imply --drop-v2-keys."),
     //
@@ -207,10 +207,10 @@ pub const OPTIONS: &[Opt] = &[
         .list(),
     opt("peer-auto-tls", Bool, "false", Security, "Generate a self-signed certificate for peer connections.")
         .key("peer-transport-security.auto-tls"),
-    opt("self-signed-cert-validity", Uint, "1", Security, "Validity of self-signed certificates in years."),
+    opt("self-signed-cert-validity", Uint, "1", Security, "Validity of self-signed certificates in years. Values above 7000 count as 7000."),
     opt("peer-crl-file", Text, "", Security, "Certificate revocation list for peer certificates.").not_in_file(),
     opt("cipher-suites", TextList, "", Security, "TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).").list(),
-    opt("cors", Origins, "", Security, "Origins of other web pages that may use the server without a token (*: all)."),
+    opt("cors", Origins, "", Security, "Origins, as scheme://host:port, of other web pages that may use the server without a token (*: all)."),
     opt("host-whitelist", TextSet, "*", Security, "Host names accepted from HTTP clients without TLS (*: all)."),
     opt("tls-min-version", Text, "TLS1.2", Security, "Minimum TLS version: TLS1.2 or TLS1.3."),
     opt("tls-max-version", Text, "", Security, "Maximum TLS version: TLS1.2 or TLS1.3 (empty: no limit)."),
@@ -228,7 +228,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("log-level", Text, "info", Logging, "Minimum log level: debug, info, warn, error, panic or fatal."),
     opt("log-format", Text, "json", Logging, "Log format: json or console."),
     opt("enable-log-rotation", Bool, "false", Logging, "Rotate the log file when it reaches its maximum size."),
-    opt("log-rotation-config-json", Text, LOG_ROTATION, Logging, "Log rotation: megabytes per file, days and number of files to keep (0: all), local time in names, gzip."),
+    opt("log-rotation-config-json", Text, LOG_ROTATION, Logging, "Log rotation, as JSON. maxsize is the megabytes per file. maxage and maxbackups are the days and the number of files to keep (0: all). localtime puts local time into file names, and compress uses gzip."),
     opt("audit-log", Text, "", Logging, "Destination of the audit log: journal, or the path of a JSON lines file (empty: off).").beyond(),
     opt("audit-log-events", TextSet, "admin,denied", Logging, "Requests to audit: admin, denied, logins, writes, reads.").list().beyond(),
     opt("audit-log-prefixes", TextSet, "", Logging, "Audit writes and reads only under these key prefixes (empty: all keys).").list().beyond(),
@@ -246,7 +246,7 @@ pub const OPTIONS: &[Opt] = &[
         .effectively("1000"),
     opt("peer-skip-client-san-verification", Bool, "false", Features, "Skip verification of the subject alternative names (SAN) in peer client certificates.")
         .key("peer-transport-security.skip-client-san-verification"),
-    opt("watch-progress-notify-interval", Duration, "", Features, "Interval between progress notifications to idle watchers.")
+    opt("watch-progress-notify-interval", Duration, "", Features, "Interval between progress notifications to idle watchers. Values below 100ms count as 100ms.")
         .effectively("10m"),
     opt("warning-apply-duration", Duration, "100ms", Features, "Log a warning for entries that take longer than this to apply."),
     opt("bootstrap-defrag-threshold-megabytes", Uint, "0", Features, "Defragment at startup if that frees at least this many megabytes (0: never)."),
@@ -254,9 +254,9 @@ pub const OPTIONS: &[Opt] = &[
     opt("compaction-sleep-interval", Duration, "", Features, "Pause between compaction batches."),
     opt("downgrade-check-time", Duration, "5s", Features, "Interval between downgrade status checks (0: never).")
         .no_effect("the leader checks every 4 seconds"),
-    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. If not set, the newest 256 MiB are also kept."),
+    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. If this is 0 or not set, the member keeps 5000 entries or the newest 256 MiB of entries, whichever is more."),
     //
-    opt("force-new-cluster", Bool, "false", Unsafe, "Force a new single-member cluster from this member's data."),
+    opt("force-new-cluster", Bool, "false", Unsafe, "Remove all other members, and continue as a single-member cluster with this member's data. The flag acts only once."),
     opt("unsafe-no-fsync", Bool, "false", Unsafe, "Disable fsync; a power failure loses data."),
     //
     opt("config-file", Text, "", Hidden, "Configuration file; all other flags and variables are then ignored.").not_in_file(),

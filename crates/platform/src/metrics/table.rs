@@ -216,13 +216,13 @@ families! {
     cluster_crl_ignored: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_cluster_crl_ignored", "1 if the member trusts the cluster's client CA, but does not read its CRL.";
     replaced_archive_keys: Labelled<Gauge> = Labelled::new(&["key"], Gauge::new), "etcd_backup_key_replaced", "1 for each archive key of the PKI registry that a rotation has replaced.";
     application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires, or an older one that is in use.";
-    superseded_certificates: Labelled<Gauge> = Labelled::new(&["certain", "name", "serial"], Gauge::new), "etcd_tls_superseded_certificate_in_use", "1 for each reissued certificate that a client is connected with, or has presented within 25 hours. It is not certain if the client may have the new one by now.";
+    superseded_certificates: Labelled<Gauge> = Labelled::new(&["certain", "name", "serial"], Gauge::new), "etcd_tls_superseded_certificate_in_use", "1 for each reissued certificate that a client is connected with, or has presented within 25 hours. The label certain is false if the client may have the new certificate by now.";
     configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
     second_data_directory: Labelled<Gauge> = Labelled::new(&["contents", "path"], Gauge::new), "etcd_server_second_data_directory", "1 if the host has another member directory, which may hold the real data.";
     drill: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_drill", "1 if this member, or a standby of its cluster, is in a drill.";
     learner_connected: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_connected", "Whether this voter is connected to a learner that is not awaiting promotion.";
-    learner_lag_revisions: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_lag_revisions", "Revisions of this voter that a learner is not known to have; absent until it has responded.";
-    learner_lag_seconds: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_lag_seconds", "Age of the oldest of those revisions.";
+    learner_lag_revisions: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_lag_revisions", "Number of this voter's revisions that a learner is not known to have; absent until the learner has responded.";
+    learner_lag_seconds: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_lag_seconds", "Age of the oldest revision of this voter that a learner is not known to have.";
     learner_hash_mismatch: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_hash_mismatch", "1 if a learner had other data in the last corruption check that this member made as the leader.";
     watcher_lag: Gauge = Gauge::new(), "etcd_watch_lag_revisions", "Lag of the slowest watcher in revisions.";
 }
