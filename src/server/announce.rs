@@ -46,7 +46,7 @@ pub(super) fn initial_cluster_ignored(config: &Config) {
 /// Logged once the member's data is open and its threads are running.
 pub(super) fn starting(config: &Config, node: &NodeHandle) {
     if config.auth_token == "simple" {
-        // Without authentication, the member issues no tokens.
+        // etcd always warns. Without authentication, the member issues no tokens.
         let level = if node.is_auth_enabled() {
             Level::Warn
         } else {

@@ -1,6 +1,7 @@
 //! Finds out which members are in a drill (ADR 61).
 //!
 //! A drill keeps its peer port closed, so the other members read its metrics from the client port.
+//! If `etcd_server_drill` cannot be read there, the member is reported as unreachable.
 
 use futures_util::future::join_all;
 

@@ -307,7 +307,8 @@ impl Serving {
 
     /// Stops accepting clients and drains the connected ones. Calls that they send before they
     /// notice are still served. New connections are refused, so that clients fail over, unless no
-    /// other member could renew their leases.
+    /// other member could renew their leases. The only voter lets them wait in the listen backlog:
+    /// a Go client that is refused backs off, and could miss the restart.
     pub(super) fn drain_clients(&self, is_only_voter: bool) {
         self.client.lock().clear();
         if is_only_voter {

@@ -26,7 +26,8 @@ import (
 
 const refused = "refused"
 
-// What this server negotiates where it differs from etcd on purpose; see docs/reference/compatibility.md.
+// What this server negotiates where it differs from etcd on purpose. It confirms `http/1.1` in ALPN, where etcd
+// selects no protocol. For the rest, see docs/reference/compatibility.md.
 var tlsDifferences = map[string]string{
 	"server, HTTP/1.1":                                  `TLS 1.3, X25519MLKEM768, TLS_AES_128_GCM_SHA256, protocol "http/1.1", resumed false`,
 	"server, only CurveP521":                            refused,

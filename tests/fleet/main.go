@@ -31,7 +31,7 @@ var (
 	gets            = flag.Float64("gets", 0, "linearizable gets of pods per second (default nodes/20)")
 	apiServers      = flag.Int("apiservers", 1, "the number of watches on each of pods, Lease objects and Events")
 	usesCache       = flag.Bool("watch-cache", false, "as Kubernetes 1.38: watch without prev_kv, and serve gets from the watch cache, which only asks for the revision")
-	joinDirectory   = flag.String("join-dir", "", "where the learner of the phase join has its data, so that it does not share the members' disk (default -dir)")
+	joinDirectory   = flag.String("join-dir", "", "where the learner of the phase join has its data, so that its import and the deletion of its files do not delay the members' fsyncs (default -dir)")
 	inFlightMax     = flag.Int("in-flight", 10_000, "the most requests in flight")
 	compactInterval = flag.Duration("compact", 5*time.Minute, "the interval of compactions, and the age of what they remove; 0 for none")
 	phaseList       = flag.String("phases", "steady,list,snapshot,join,defrag,compact,restart", "the phases after the fill, in order")

@@ -22,7 +22,8 @@ const EXPENSIVE_MAX: usize = 20;
 const EXPENSIVE_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// The range of a stream's HTTP/2 flow-control window. The largest request fits into the upper end
-/// by default.
+/// by default. Even the lower end holds 17,000 keep-alives, which take 5 MB, so the window depends
+/// on the budget.
 pub const STREAM_WINDOW_BYTES_MIN: u32 = 256 << 10;
 const STREAM_WINDOW_BYTES_MAX: u32 = 1600 << 10;
 /// The window is this fraction of the memory budget, so that the backlog has room for as many

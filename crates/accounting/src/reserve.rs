@@ -6,6 +6,11 @@
 //! * The large writes of a connection enter the budget's queue and the write order in the same
 //!   sequence.
 //! * A call moves its request out of the budget before it waits for the memory of its response.
+//!
+//! Not counted: responses to transactions and deletions of up to 512 KiB, the previous value of a
+//! single put, and the events of one revision while they are built. For each watch stream, neither
+//! are the first 16 KiB of its queue, one response of up to 64 KiB from the history, and the copy
+//! of its current response in JSON or gzip.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,7 +6,15 @@
 //! that an entry was committed after one and before the next, and the proposer's timestamp, which
 //! counts only where it fits between these and after the entries before it. If all clocks are
 //! stepped together, as on a single machine, the archiver records the times in between as
-//! uncertain.
+//! uncertain. Times that a step has repeated stay uncertain until retention deletes the log file
+//! with the step.
+//!
+//! Three errors of a clock go undetected:
+//! * A member's clock is wrong only while a running archiver is disconnected, and the timestamps
+//!   stay in order.
+//! * A clock is stepped by less than a second. The other members measure that only after 4 seconds.
+//! * A clock is stepped during a barrier that takes more than a second. Only the next barrier shows
+//!   it.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

@@ -16,7 +16,9 @@
 //! the stored file.
 //!
 //! Format 1 has directories `CLUSTER-RESTORE`, and names that end after the entries. Such a
-//! directory may be continued in format 2.
+//! directory may be continued in format 2. That needs a member whose WAL overlaps its last log
+//! file, and begins with a new snapshot. Format 1 records no idle periods, and dates a change that
+//! went through an upstream member only by the adjacent entries.
 
 use std::fmt;
 use std::str::FromStr;

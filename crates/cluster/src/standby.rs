@@ -1,4 +1,7 @@
 //! The rules for a standby, a learner that stays one, and for drills on it (ADR 61).
+//!
+//! A standby counts as a member for requests that depend on every member's release, so these wait
+//! while it is unreachable or in a drill.
 
 use std::collections::BTreeSet;
 

@@ -5,6 +5,9 @@
 //! regularly by compare-and-swap. Of two copies, only the one that replaces it first keeps a valid
 //! one. A new token is saved before it is written to the store, so that neither a crash nor a write
 //! with an unknown outcome loses it.
+//!
+//! Two fenced members continue as a pair. Until both know that they are fenced, they elect no
+//! leader while the store is unreachable.
 
 /// What `etcd cluster recover` stores in place of a token.
 pub const REVOKED_TOKEN: &str = "revoked";

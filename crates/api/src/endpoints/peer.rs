@@ -90,6 +90,7 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     ("/version", (Route::Version, Callers::Anyone)),
     ("/members", (Route::Members, Callers::Anyone)),
     ("/members/hashkv", (Route::HashKv, Callers::Anyone)),
+    // A caller that is neither root nor a member gets status 403 here, where etcd sends 500.
     ("/members/promote/*", (Route::Promote, Callers::MembersAndRoot)),
     ("/downgrade/enabled", (Route::DowngradeEnabled, Callers::Anyone)),
     ("/leases", (Route::KeepAlive, Callers::Anyone)),

@@ -129,6 +129,7 @@ impl Services {
         locks::leader(&self.keys(context).await?, &request.name).await
     }
 
+    /// An invalid token or a missing permission is an error, where etcd returns an empty stream.
     pub(super) async fn observe(
         self: &Arc<Self>,
         context: &Context,

@@ -208,6 +208,7 @@ rpcs! {
         Status User admitting(status, slow::other);
         Defragment Root unary(defragment);
         Hash Root unary(hash);
+        // Unlike in etcd, a learner serves this: the archiver of a standby needs the hash.
         HashKv "HashKV" Root admitting(hash_kv, slow::other, admit_learner);
         Snapshot Root server_stream(snapshot, leader_guard);
         MoveLeader Root unary(move_leader);

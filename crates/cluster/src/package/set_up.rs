@@ -66,6 +66,8 @@ fn restore_previous_files(host: &Host) -> Outcome {
             }
         }
     }
+    // If the replaced package had its server elsewhere, as SUSE's does, that path leads to this
+    // server until the removal.
     for server in former::kept_list(host, "server")? {
         if !host.path(&server).exists() {
             disk::link(host, PROGRAM, &host.path(&server))?;

@@ -3,6 +3,10 @@
 //! A follower must be healthy for a *probation* before its priority moves leadership. Each *strike*
 //! doubles that time, up to a limit. What is known about followers holds for one term; strikes
 //! outlast terms, but not this process.
+//!
+//! Members of upstream etcd do not report whom they can dial, so a firewall that blocks only them
+//! is noticed once it cuts their open connections. While one member can dial nobody, no follower is
+//! healthy, and priorities cause no transfer.
 
 use std::collections::{BTreeMap, VecDeque};
 

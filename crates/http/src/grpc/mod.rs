@@ -8,6 +8,11 @@
 //! [`Status`](tonic::Status) type and the client.
 //!
 //! HTTP/2 itself is handled by the listener (hyper).
+//!
+//! Known differences from grpc-go: a bidirectional stream gets its response headers at once, so an
+//! early error arrives in trailers, not in a trailers-only response. An expired `grpc-timeout` ends
+//! a stream with `DeadlineExceeded`, not `RST_STREAM`, and a call that can complete at once
+//! succeeds despite it. A truncated message is `Internal`. Invalid `-bin` metadata is ignored.
 
 mod call;
 mod frames;

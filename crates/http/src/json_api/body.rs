@@ -4,6 +4,9 @@
 //! one. Here, such a message is translated ahead and sent with its length, without chunks. That
 //! ends when the memory budget has no room: the call already holds memory, so it must not wait for
 //! more.
+//!
+//! Unlike in etcd's gateway, a streaming response starts while the request body is still open, and
+//! deep nesting in the request's unknown fields is no error.
 
 use std::io;
 use std::task::{Poll, ready};

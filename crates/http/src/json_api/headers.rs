@@ -16,7 +16,7 @@ const PASSED_ON: [&str; 3] = ["authorization", "traceparent", "tracestate"];
 const BEARER: &str = "Bearer";
 
 /// Metadata: the client's token and trace context, and whatever it marks as such. Other headers are
-/// not passed on.
+/// not passed on. Unlike in etcd's gateway, an invalid `Grpc-Metadata-…-Bin` header is ignored.
 pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for name in PASSED_ON {

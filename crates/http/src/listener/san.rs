@@ -63,7 +63,7 @@ pub async fn verify_client_address(
 }
 
 /// Whether DNS knows the address by one of these names. Wildcards match only names found by reverse
-/// lookup.
+/// lookup. Letter case is ignored, where etcd requires the same case.
 async fn resolves_to(
     resolver: &Resolver,
     names: &[&str],

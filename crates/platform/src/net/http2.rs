@@ -1,4 +1,8 @@
-//! The HTTP/2 settings of servers and clients. `docs/reference/limits.md` lists them (ADR 16).
+//! The HTTP/2 settings of servers and clients (ADR 16).
+//!
+//! These limits of h2 keep their defaults, which only a faulty client reaches: frames of 16 KiB, an
+//! HPACK table of 4 KiB, one unacknowledged PING or SETTINGS frame, and the number of reset streams
+//! that a server tracks, beyond which a late frame only causes another reset.
 
 use std::time::Duration;
 
@@ -10,7 +14,8 @@ pub use super::keepalive::{Keepalive, KeepaliveIo};
 
 /// Request bytes a connection may send ahead of its handlers: large enough that streams with slow
 /// handlers do not stall the others. h2 also allows half of it for the overhead of small frames and
-/// closes the connection beyond that.
+/// closes the connection beyond that. Filling this window takes 160 unread streams, and reaching
+/// that overhead takes 500,000 unread keep-alives.
 const REQUEST_WINDOW_BYTES: u32 = 256 << 20;
 /// Response bytes that may be in flight on a connection: the maximum, so that calls whose responses
 /// nobody reads do not stop the others. Each call has a limit of its own.
@@ -23,7 +28,8 @@ const CANCELLED_CALLS_TIME: Duration = Duration::from_secs(1);
 /// Bytes buffered per stream of a server before its handler has to wait.
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 /// Maximum size of the headers of a request or a response; tokens and error messages are the
-/// longest ones.
+/// longest ones. h2 closes the connection at four times this size, and derives its limit of 80
+/// HEADERS and CONTINUATION frames from it.
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
 /// h2 counts them over the whole life of a connection, and connections are meant to live long.
 const ERROR_RESETS_MAX: Option<usize> = None;

@@ -3,6 +3,8 @@
 //! hyper-util manages idle connections, and hyper-timeout limits pauses. This module opens the
 //! connections: over TCP, Unix sockets or a proxy, optionally with TLS, whose files are read again
 //! when they change.
+//!
+//! Response headers keep hyper's limits of 408 KiB and 100 headers.
 
 use std::error::Error;
 use std::io;

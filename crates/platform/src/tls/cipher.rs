@@ -43,6 +43,7 @@ impl Protocol {
     pub(super) fn provider(&self) -> Result<Arc<CryptoProvider>, TlsError> {
         let mut provider = aws_lc_rs::default_provider();
         provider.cipher_suites.clone_from(&SUITES);
+        // As in etcd, the post-quantum key exchange comes first.
         // In this order, a client sends keys only for the first two, which share theirs.
         provider.kx_groups = vec![
             aws_lc_rs::kx_group::X25519MLKEM768,

@@ -4,6 +4,9 @@
 //! rustls trusts the client of a valid ticket. Here, a ticket also holds the client's certificates,
 //! and counts only if they pass the same verification as in a full handshake. Otherwise that
 //! handshake follows, in which the client can present a newer certificate.
+//!
+//! A ticket is valid for rustls's 6 to 12 hours, or until the TLS files are reloaded. It holds the
+//! client's certificates twice, because rustls stores them too.
 
 use std::sync::Arc;
 

@@ -70,8 +70,8 @@ impl Allowed {
     }
 }
 
-/// A longer list of CAs does not fit into a handshake. In that case none is sent, and clients
-/// present what they have.
+/// A longer list of CAs does not fit into a handshake message, which rustls limits to 64 KiB. In
+/// that case none is sent, and clients present what they have.
 const HINT_BYTES_MAX: usize = 32 << 10;
 
 /// Verifies clients: first the chain, then the revocation list, then the restrictions.

@@ -58,6 +58,7 @@ pub fn start(options: &TraceOptions) -> Result<(), TraceError> {
         resource = resource.with_attribute(id);
     }
     let ratio = Sampler::TraceIdRatioBased(f64::from(options.samples_per_million) / 1e6);
+    // The SDK takes the settings of its batches from `OTEL_BSP_*`.
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter::Exporter::new(&options.address)?)
         .with_sampler(Sampler::ParentBased(Box::new(ratio)))

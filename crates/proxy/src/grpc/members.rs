@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// list.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for asking the cluster for a current header. Upstream's proxy responds at once, even if
-/// its cluster hangs.
+/// its cluster hangs. Its list of proxies has no response header.
 const HEADER_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Members {

@@ -9,6 +9,9 @@
 //! tokens, and the proxy's own certificate must not have a common name.
 //!
 //! The proxy is stateless: it can be stopped at any time, and clients fail over to another.
+//!
+//! Every stream gets its response headers at once. Clients may ping at any rate, and members are
+//! pinged only while requests are in progress.
 
 mod encoded;
 mod kv;

@@ -1,5 +1,6 @@
 //! Where a host remembers the directories that it backs up to. Only the first use creates one, so
-//! backups never move to the host's own disk when a share is not mounted.
+//! backups never move to the host's own disk when a share is not mounted. A repeated setup does not
+//! reset the record, because provisioning tools repeat it unattended.
 
 use std::io;
 use std::path::{Path, PathBuf};

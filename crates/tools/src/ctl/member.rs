@@ -120,6 +120,7 @@ async fn add(mut invocation: Invocation) -> Result<(), Failure> {
         is_learner,
         promote,
     };
+    // `ETCDCTL_COMMAND_TIMEOUT` applies, which etcd ignores here.
     let response = client.member_add(request, invocation.deadline()).await?;
     display.show(&response)?;
     let added = response.member.clone().unwrap_or_default();

@@ -1,9 +1,9 @@
 //! `etcdctl`: one file per command, with its flags in a table and its output in [`crate::print`].
 //!
-//! Except as listed in `docs/reference/compatibility.md`, everything visible to scripts is
-//! identical to etcd's, byte for byte: output, errors, exit codes and the order of events. Commands
-//! check their arguments before they create a client, and print after the request; both orders are
-//! observable.
+//! Except as listed in `docs/reference/compatibility.md`, and for input on which etcd fails,
+//! everything visible to scripts is identical to etcd's, byte for byte: output, errors, exit codes
+//! and the order of events. Commands check their arguments before they create a client, and print
+//! after the request; both orders are observable.
 
 mod alarm;
 mod archive;

@@ -181,6 +181,7 @@ fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         other => return Err(malformed(&format!(" (unknown target {other})"))),
     };
+    // etcd's own program crashes on an unknown operator.
     let result = match parts.operator {
         b"=" => CompareResult::Equal,
         b"!=" => CompareResult::NotEqual,

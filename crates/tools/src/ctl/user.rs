@@ -221,7 +221,8 @@ fn new_password(invocation: &Invocation, user: &str) -> Result<String, Failure> 
     password_text(&first)
 }
 
-/// Replacing invalid bytes would make different passwords equal.
+/// Replacing invalid bytes would make different passwords equal. Elsewhere, such bytes in names and
+/// passwords become U+FFFD, where etcd fails.
 fn password_text(password: &[u8]) -> Result<String, Failure> {
     String::from_utf8(password.to_vec())
         .map_err(|_| Failure::error("the password contains invalid UTF-8: convert it to UTF-8"))

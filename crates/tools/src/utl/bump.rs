@@ -60,7 +60,8 @@ pub(crate) struct BumpedRevision {
     /// The number for `--bump-revision` that gives the same result.
     pub(super) amount: u64,
     /// If it is too low: the highest known revision, and the restores that may be repeated
-    /// nevertheless.
+    /// nevertheless. An exact repetition only warns, because that cluster's other members need the
+    /// same number.
     too_low: Option<(i64, Vec<RestoreId>)>,
 }
 

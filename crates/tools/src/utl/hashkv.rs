@@ -1,4 +1,6 @@
 //! `hashkv`: computes the response of the HashKV call for a database or snapshot.
+//!
+//! Unlike etcd, this does not open a snapshot for writing.
 
 use std::path::PathBuf;
 use std::sync::Arc;

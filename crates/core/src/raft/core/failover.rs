@@ -5,6 +5,8 @@
 //! hint changes nothing that clients can see. Only voters that have also lost the leader respond,
 //! and only to a member that outranks them, so the vote rarely splits. With a quorum it campaigns.
 //! Raft's own timeout keeps running, and ends all of this.
+//!
+//! If the members' election timeouts differ, the longest among those that the quorum needs applies.
 
 use std::cmp::Reverse;
 

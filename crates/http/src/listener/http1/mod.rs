@@ -1,5 +1,8 @@
 //! Runs HTTP/1 on an accepted connection, with the behaviour of Go's `net/http` where hyper's
-//! defaults differ (docs/reference/limits.md).
+//! defaults differ.
+//!
+//! Some differences remain. A cancelled request gets no response, where etcd may send status 499.
+//! Unlike Go, hyper accepts a missing `Host` and an unknown `Expect` value.
 
 mod head_timer;
 mod shared_io;

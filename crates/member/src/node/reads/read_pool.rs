@@ -9,6 +9,9 @@
 //! The memory budget limits ranges. Other reads have a number of places per connection and
 //! [`ReadKind`], and further ones wait: streams that a client does not receive delay no other kind
 //! of read.
+//!
+//! Long reads do not use tokio's blocking pool: there, every unread response would occupy a thread,
+//! and each thread would keep the memory that it had allocated.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -47,6 +47,7 @@ pub(super) fn may_lose_end(settings: &Settings, database: &Loaded, log: &Recover
     let is_alone = database.applied_term.max(last_term) > BOOTSTRAP_TERM
         && members.all(|id| *id == own)
         && changes.all(adds_itself);
+    // With `--force-new-cluster`, etcd 3.7.5 refuses to start if the database is ahead of the WAL.
     settings.force_new_cluster
         || is_alone && is_of_same_restore(database, log) && settings.auto_repair >= AutoRepair::Data
 }

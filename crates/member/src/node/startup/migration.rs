@@ -19,7 +19,8 @@ use etcd_platform::diagnostic::shell_path;
 use etcd_storage::bbolt;
 use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
 
-/// The directory for etcd's database and snapshot files, beside the new database.
+/// The directory for etcd's database and snapshot files, beside the new database. If `member/snap`
+/// is a mount point, this directory is inside it.
 const FORMER_FILES: &str = "snap.before-take-over";
 /// The directory for etcd's files from the latest migration, if there were several. Those of
 /// intermediate ones would only fill the disk: each restart during a downgrade is a migration.

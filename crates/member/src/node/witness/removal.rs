@@ -1,4 +1,7 @@
 //! Keeps a quorum when a member or the witness of a cluster with a witness is removed.
+//!
+//! `MemberRemove` with the witness's ID removes the witness too. Unlike `etcd cluster witness
+//! remove`, it leaves the credentials on the hosts.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;

@@ -104,6 +104,7 @@ enum NoMeasurement {
     NotANumber(#[from] std::num::ParseFloatError),
 }
 
+/// Uses the TLS flags as given, where etcd ignores `--cacert`.
 async fn read_memory(server: &str, tls: &TlsOptions) -> Result<f64, NoMeasurement> {
     let url = if server.starts_with("http://") || server.starts_with("https://") {
         server.to_owned()

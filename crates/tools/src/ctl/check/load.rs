@@ -219,6 +219,7 @@ pub(super) async fn compact_and_defragment(
             let quoted = quote(endpoint);
             say(format_args!("Defragmenting {quoted}"))?;
             let (one, request) = (client.at(endpoint)?, pb::DefragmentRequest {});
+            // Without a timeout, where etcd gives up after 30 s.
             one.defragment(request, None).await?;
             say(format_args!("Defragmented {quoted}"))?;
         }

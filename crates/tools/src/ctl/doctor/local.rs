@@ -9,6 +9,7 @@ use tokio::process::Command;
 const UNIT: &str = "etcd-backup.service";
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A backup that cannot log in cannot report to the cluster, so only its unit shows the failure.
 /// `None` also on a host without systemd.
 pub(super) async fn failed_backup() -> Option<Diagnostic> {
     let mut command = Command::new("systemctl");

@@ -3,7 +3,8 @@
 //!
 //! The guards make a transaction safe to retry. When they fail, the keys are read. A key that
 //! already has the target value is done, which also covers lost responses; a key with another
-//! revision is a conflict; the rest are written again.
+//! revision is a conflict; the rest are written again. The guard of an absent key cannot tell that
+//! another client has created and deleted it meanwhile.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
