@@ -182,7 +182,7 @@ fleet: deps
 	done; exit $$status
 
 ## chaos      inject faults into clusters of the server (or ETCD=path) for $(SECONDS) s, and check their histories; needs root;
-##            OTHER=path, SEED=number, MEMBERS=3,5, WITNESS=1, STORE=gcs and more in docs/internals/chaos.md
+##            OTHER=path, SEED=number, MEMBERS=3,5, WITNESS=1, STORE=gcs; see docs/internals/chaos.md
 TEST_STORE = $(abspath $(or $(CARGO_TARGET_DIR),target)/tools/store)
 chaos: deps
 	$(if $(STORE),$(if $(and $(WITNESS),$(filter s3 gcs azure r2,$(STORE))),,$(error STORE needs WITNESS=1, and is s3, gcs, azure or r2)))
@@ -298,7 +298,7 @@ cloud: deps
 	cd tests/load && go test -count=1 -timeout 1h -run TestCloud -etcd $(abspath $(RELEASE)/etcd) \
 		$(if $(ETCD),-other $(abspath $(ETCD)))
 
-## diff       compare responses and state with ETCD=path; OLD_ETCD=path, SEEDS=number and more in docs/internals/differential-testing.md
+## diff       compare responses and state with ETCD=path; OLD_ETCD=path, SEEDS=number; see docs/internals/differential-testing.md
 diff: deps
 	@packaging/deps load
 	@packaging/deps nginx
