@@ -300,7 +300,7 @@
 # Origins, as scheme://host:port, of other web pages that may use the server without a token (*: all).
 #cors: ""
 
-# Host names accepted from HTTP clients without TLS (*: all).
+# Host names accepted from HTTP clients without TLS (*: programs may use any name, and browsers only the server's own names).
 #host-whitelist: "*"
 
 # Minimum TLS version: TLS1.2 or TLS1.3.
@@ -342,7 +342,7 @@
 # Minimum log level: debug, info, warn, error, panic or fatal.
 #log-level: "info"
 
-# Log format: json or console.
+# Log format: json or console. Messages that go directly to the journal are JSON only if you set json explicitly.
 #log-format: "json"
 
 # Rotate the log file when it reaches its maximum size.

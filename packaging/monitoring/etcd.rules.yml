@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "Replace the file; a restart is not necessary"
+          action: "On a host of etcd cluster, systemctl status etcd-pki shows why the certificate was not renewed; renew a CA with etcd cert rotate-ca. On other hosts, replace the file. No restart is needed"
       - alert: EtcdApplicationCertificateExpires
         expr: max by (job, name, kind) (etcd_tls_application_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
@@ -183,14 +183,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} has never been verified"
-          action: "On an archiver's host, see systemctl status --all 'etcd-archive*-verify.*'"
+          action: "On an archiver's host, check that etcd-archive-verify.timer is active, and run systemctl start etcd-archive-verify. For an upstream cluster, the name is etcd-archiver-verify"
       - alert: EtcdBackupVerificationOverdue
         expr: min by (job) (etcd_backup_verification_age_seconds{kind="continuous"}) > 3 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} has not been verified for 3 days"
-          action: "On an archiver's host, see systemctl status --all 'etcd-archive*-verify.*'"
+          action: "On an archiver's host, check that etcd-archive-verify.timer is active, and run systemctl start etcd-archive-verify. For an upstream cluster, the name is etcd-archiver-verify"
       # Each archiver of an upstream cluster serves only its own metrics.
       - alert: EtcdArchiverDown
         expr: up{job=~".*etcd-archiver.*"} == 0

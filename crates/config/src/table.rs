@@ -211,7 +211,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("peer-crl-file", Text, "", Security, "Certificate revocation list for peer certificates.").not_in_file(),
     opt("cipher-suites", TextList, "", Security, "TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).").list(),
     opt("cors", Origins, "", Security, "Origins, as scheme://host:port, of other web pages that may use the server without a token (*: all)."),
-    opt("host-whitelist", TextSet, "*", Security, "Host names accepted from HTTP clients without TLS (*: all)."),
+    opt("host-whitelist", TextSet, "*", Security, "Host names accepted from HTTP clients without TLS (*: programs may use any name, and browsers only the server's own names)."),
     opt("tls-min-version", Text, "TLS1.2", Security, "Minimum TLS version: TLS1.2 or TLS1.3."),
     opt("tls-max-version", Text, "", Security, "Maximum TLS version: TLS1.2 or TLS1.3 (empty: no limit)."),
     //
@@ -226,7 +226,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("logger", Text, "zap", Logging, "Logger; only zap is supported."),
     opt("log-outputs", TextSet, "default", Logging, "Log destinations: default, stderr, stdout, systemd/journal or file names.").list(),
     opt("log-level", Text, "info", Logging, "Minimum log level: debug, info, warn, error, panic or fatal."),
-    opt("log-format", Text, "json", Logging, "Log format: json or console."),
+    opt("log-format", Text, "json", Logging, "Log format: json or console. Messages that go directly to the journal are JSON only if you set json explicitly."),
     opt("enable-log-rotation", Bool, "false", Logging, "Rotate the log file when it reaches its maximum size."),
     opt("log-rotation-config-json", Text, LOG_ROTATION, Logging, "Log rotation, as JSON. maxsize is the megabytes per file. maxage and maxbackups are the days and the number of files to keep (0: all). localtime puts local time into file names, and compress uses gzip."),
     opt("audit-log", Text, "", Logging, "Destination of the audit log: journal, or the path of a JSON lines file (empty: off).").beyond(),

@@ -194,7 +194,7 @@ families! {
     contradicted_settings: Labelled<Gauge> = Labelled::new(&["option"], Gauge::new), "etcd_server_contradicted_settings", "1 if the setting conflicts with the member's stored data; see the log for the fix.";
     corrupt_files: Labelled<Gauge> = Labelled::new(&["file"], Gauge::new), "etcd_disk_damaged_files", "1 if the database (apart from its values) or the WAL has unrepaired corruption.";
     corrupt_values: Gauge = Gauge::new(), "etcd_disk_damaged_values", "Number of values that are corrupt on disk and not yet repaired; the log names each key.";
-    disk_free: Gauge = Gauge::new(), "etcd_disk_free_bytes", "Free space on the fullest file system of the database and the WAL, without the reserve.";
+    disk_free: Gauge = Gauge::new(), "etcd_disk_free_bytes", "Free space on the file system of the database or of the WAL, whichever is fuller. The disk reserve is a file, and counts as used.";
     disk_full: Gauge = Gauge::new(), "etcd_disk_full", "1 if further growth would draw on the disk reserve.";
     disk_low: Gauge = Gauge::new(), "etcd_disk_space_low", "1 if a file system of the database or the WAL is low on space.";
     last_repair: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_disk_last_repair_timestamp_seconds", "Time of the last repair of disk corruption, across restarts; 0 if there was none.";
@@ -202,7 +202,7 @@ families! {
     repairs: Labelled<Counter> = Labelled::new(&["kind"], Counter::new), "etcd_disk_repairs_total", "Number of repairs of disk corruption.";
     checkpoint_lag_entries: Gauge = Gauge::new(), "etcd_disk_wal_lag_entries", "Number of applied entries not yet checkpointed to the database; a restart replays them.";
     checkpoint_lag_bytes: Gauge = Gauge::new(), "etcd_disk_wal_lag_bytes", "Size of the part of the write-ahead log that a restart replays.";
-    connections_closed: Counter = Counter::new(), "etcd_http_connections_closed_total", "Number of connections closed because their client exceeded an HTTP/2 limit.";
+    connections_closed: Counter = Counter::new(), "etcd_http_connections_closed_total", "Number of connections closed because their client violated HTTP/2 or sent a flood of frames. The log names the client and the cause.";
     connections_waited: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_http_connections_waited_total", "Number of connections delayed by the connection limit of their listener type.";
     handshakes_failed: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_tls_handshakes_failed_total", "Number of failed TLS handshakes; each kind of failure is logged at most once in ten seconds.";
     witness_state: Labelled<Gauge> = Labelled::new(&["state"], Gauge::new), "etcd_witness_state", "1 for each state that applies to a member with a witness: available or unavailable, single_copy, and vote_rejected.";
@@ -213,10 +213,10 @@ families! {
     registry_version: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_registry_version", "Number of changes in this host's PKI registry; equal on hosts that are in sync.";
     agent_running: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_agent_running", "1 if etcd-pki.service runs on this host, and 0 if it does not. Only on a host that etcd cluster has set up.";
     client_authorities: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_client_cas", "Number of client CAs that this host's PKI registry trusts; more than 1 until a rotation is finished.";
-    cluster_crl_ignored: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_cluster_crl_ignored", "1 if the member trusts the cluster's client CA, but does not read its CRL.";
+    cluster_crl_ignored: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_cluster_crl_ignored", "1 if etcd cert revoke has no effect on this member, because ETCD_CLIENT_CRL_FILE does not name the revoked.crl of etcd cluster.";
     replaced_archive_keys: Labelled<Gauge> = Labelled::new(&["key"], Gauge::new), "etcd_backup_key_replaced", "1 for each archive key of the PKI registry that a rotation has replaced.";
     application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires, or an older one that is in use.";
-    superseded_certificates: Labelled<Gauge> = Labelled::new(&["certain", "name", "serial"], Gauge::new), "etcd_tls_superseded_certificate_in_use", "1 for each reissued certificate that a client is connected with, or has presented within 25 hours. The label certain is false if the client may have the new certificate by now.";
+    superseded_certificates: Labelled<Gauge> = Labelled::new(&["certain", "name", "serial"], Gauge::new), "etcd_tls_superseded_certificate_in_use", "1 for each old certificate that has a replacement, but that a client is connected with or has presented within 25 hours. The label certain is false if the client may have switched since.";
     configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
     second_data_directory: Labelled<Gauge> = Labelled::new(&["contents", "path"], Gauge::new), "etcd_server_second_data_directory", "1 if the host has another member directory, which may hold the real data.";
     drill: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_drill", "1 if this member, or a standby of its cluster, is in a drill.";
