@@ -224,3 +224,38 @@ fn a_member_can_join_a_cluster_that_was_restored_from_a_newer_etcd() {
     assert_eq!(joined.ctl_ok(&["get", "a"]), "a\nb\n");
     assert!(joined.terminate().success());
 }
+
+/// Whether `etcdutl snapshot` succeeds, and what it prints.
+fn snapshot_command(line: &str) -> (bool, String) {
+    Command::new(env!("CARGO_BIN_EXE_etcdutl"))
+        .arg("snapshot")
+        .args(line.split_whitespace())
+        .capture()
+        .combined()
+}
+
+#[test]
+fn the_snapshot_of_a_stopped_member_names_its_last_entry() {
+    let mut member = Member::start(&[]);
+    let data = member.data_dir().display().to_string();
+    let last_entry = || -> (u64, u64) {
+        let (is_saved, text) = snapshot_command(&format!("save {data}/saved --data-dir={data}"));
+        assert!(is_saved && text.contains("Revision 2\n"), "{text}");
+        let mut lines = text.lines();
+        let line = lines.find_map(|it| it.strip_prefix("Last entry: term "));
+        let (term, index) = line.and_then(|it| it.split_once(", index ")).expect(&text);
+        (term.parse().unwrap(), index.parse().unwrap())
+    };
+    member.ctl_ok(&["put", "k", "v"]);
+    member.terminate();
+    let before = last_entry();
+    member.restart();
+    // It raises no revision, and is only in the WAL.
+    member.ctl_ok(&["role", "add", "later"]);
+    member.kill();
+    let after = last_entry();
+    assert!(
+        after.0 > before.0 && after.1 > before.1,
+        "{before:?} {after:?}"
+    );
+}

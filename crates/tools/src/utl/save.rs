@@ -66,8 +66,8 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     }
     let path = PathBuf::from(invocation.text(0));
     let shown = progress::spinner(format!("saving {}", path.display()));
-    let revision = if is_archived {
-        save_archived(invocation, &path).await?
+    let position = if is_archived {
+        format!("Revision {}", save_archived(invocation, &path).await?)
     } else {
         invocation.require_flags(&["data-dir"])?;
         let (member_dir, wal_dir) = directories(invocation);
@@ -75,19 +75,17 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         save(&member_dir, &wal_dir, &path, omit_damaged).map_err(Failure::error)?
     };
     drop(shown);
-    say(format!(
-        "Snapshot saved at {}\nRevision {revision}",
-        path.display()
-    ))
+    say(format!("Snapshot saved at {}\n{position}", path.display()))
 }
 
-/// Returns the revision of the snapshot.
-pub(super) fn save(
+/// Returns the lines that say how far the snapshot goes. The revision cannot rank members: that of
+/// a deposed leader counts writes that were never committed.
+fn save(
     member_dir: &Path,
     wal_dir: &Path,
     to: &Path,
     omit_damaged: bool,
-) -> Result<i64, BoxError> {
+) -> Result<String, BoxError> {
     let database = store::database_path(member_dir);
     if !Store::exists(&RealDisk, member_dir) {
         super::database::require_file(&database)?;
@@ -107,7 +105,12 @@ pub(super) fn save(
     };
     let state = source.read(parent_of(to))?;
     write_offline_snapshot_beside(&state.frozen, to, state.kind())?.install()?;
-    Ok(state.revision)
+    Ok(format!(
+        "Last entry: term {}, index {}\nRevision {}",
+        state.frozen.applied_term(),
+        state.frozen.applied_index(),
+        state.revision
+    ))
 }
 
 /// Returns the revision of the snapshot.
