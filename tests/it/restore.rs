@@ -259,3 +259,22 @@ fn the_snapshot_of_a_stopped_member_names_its_last_entry() {
         "{before:?} {after:?}"
     );
 }
+
+#[test]
+fn a_rescue_does_not_take_a_separate_wal_for_a_lost_one() {
+    let mut member = Member::start(&[]);
+    member.ctl_ok(&["put", "k", "v"]);
+    member.kill();
+    let data = member.data_dir().display().to_string();
+    fs::rename(format!("{data}/member/wal"), format!("{data}/separate")).unwrap();
+    fs::create_dir(format!("{data}/empty")).unwrap();
+    let rescue = format!("save {data}/saved --data-dir={data} --omit-damaged");
+    for flag in ["", &format!("--wal-dir={data}/mistyped")] {
+        let (is_saved, text) = snapshot_command(&format!("{rescue} {flag}"));
+        assert!(!is_saved && text.contains("there is no WAL in"), "{text}");
+    }
+    for (name, expected) in [("separate", "Revision 2\n"), ("empty", "changes are lost")] {
+        let (is_saved, text) = snapshot_command(&format!("{rescue} --wal-dir={data}/{name}"));
+        assert!(is_saved && text.contains(expected), "{text}");
+    }
+}

@@ -21,6 +21,7 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_storage::bbolt::{write_offline_snapshot_beside, write_snapshot_beside};
 use etcd_storage::store::{self, Store};
+use etcd_storage::wal;
 
 pub(super) static COMMAND: Command = Command {
     name: "save",
@@ -72,7 +73,8 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         invocation.require_flags(&["data-dir"])?;
         let (member_dir, wal_dir) = directories(invocation);
         let omit_damaged = invocation.flags.bool(OMIT_DAMAGED.name);
-        save(&member_dir, &wal_dir, &path, omit_damaged).map_err(Failure::error)?
+        let is_named = !invocation.flags.text("wal-dir").is_empty();
+        save(&member_dir, (&wal_dir, is_named), &path, omit_damaged).map_err(Failure::error)?
     };
     drop(shown);
     say(format!("Snapshot saved at {}\n{position}", path.display()))
@@ -82,7 +84,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
 /// a deposed leader counts writes that were never committed.
 fn save(
     member_dir: &Path,
-    wal_dir: &Path,
+    (wal_dir, is_named): (&Path, bool),
     to: &Path,
     omit_damaged: bool,
 ) -> Result<String, BoxError> {
@@ -97,6 +99,16 @@ fn save(
         .into());
     }
     let to = &destination(to)?;
+    // A rescue must not take a forgotten or mistyped flag for a lost log.
+    let may_be_lost = is_named && wal_dir.is_dir();
+    if !may_be_lost && !wal::exists(&RealDisk, wal_dir)? {
+        return Err(format!(
+            "there is no WAL in {}: specify the member's WAL directory with --wal-dir. If the WAL is lost, specify an empty \
+             directory, and add --omit-damaged to do without the latest changes",
+            wal_dir.display()
+        )
+        .into());
+    }
     let source = stopped_member::Files {
         database: store::locate(&RealDisk, member_dir),
         wal_dir: Some(wal_dir.to_owned()),
