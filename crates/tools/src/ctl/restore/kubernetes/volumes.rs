@@ -140,7 +140,8 @@ pub(super) fn endangered_by_owners(
             .filter(|it| it.is_write() && is_root(it));
         live.descendants(roots.filter_map(|it| live.position(it.key())))
     };
-    let uprooted = below(&|it| removes(it) || changes_owners(it));
+    let mut uprooted = below(&|it| removes(it) || changes_owners(it));
+    uprooted.extend(hidden_dependents(live, registry, &uprooted));
     let rolled_back = below(&|it| may_shrink(it, registry));
     // A StatefulSet need not own its claims, which are named `TEMPLATE-SET-ORDINAL`.
     let mut sets = HashMap::<_, HashSet<_>>::new();
@@ -178,6 +179,21 @@ pub(super) fn endangered_by_owners(
     endangered
 }
 
+/// What may depend on some objects unseen. An encrypted object can belong to anything in its
+/// namespace, and to anything cluster-scoped.
+fn hidden_dependents(live: &Graph, registry: &Registry, owners: &HashSet<usize>) -> HashSet<usize> {
+    let paths = Vec::from_iter(live.nodes.iter().map(|node| registry.path(&node.key)));
+    let namespaces: HashSet<&str> = owners
+        .iter()
+        .filter_map(|at| paths[*at].map(|it| it.namespace))
+        .collect();
+    live.descendants((0..paths.len()).filter(|at| {
+        live.nodes[*at].metadata.is_none()
+            && paths[*at]
+                .is_some_and(|it| namespaces.contains("") || namespaces.contains(it.namespace))
+    }))
+}
+
 /// The value that a key will have.
 pub(super) async fn resulting(
     cluster: &impl Readable,
@@ -199,7 +215,7 @@ fn writes(plan: &RestorePlan, prefix: Bytes) -> impl Iterator<Item = &Difference
 /// What a plan does to volumes. Claims are named `NAMESPACE/NAME`.
 #[derive(Default)]
 pub(super) struct VolumeEffects {
-    /// Existing claims that it takes a volume from.
+    /// Existing claims that it takes a volume from, or may give an owner that is gone.
     pub(super) unbound: BTreeSet<String>,
     /// Volumes that Kubernetes would delete, because their claims will not exist.
     pub(super) reclaimed: Vec<String>,
@@ -264,7 +280,13 @@ pub(super) async fn effects(
                 .push((write.key().clone(), SkipReason::Orphaned)),
         }
     }
-    for write in writes(plan, claims.clone()).filter(|it| it.action == RestoreAction::Create) {
+    for write in writes(plan, claims.clone()) {
+        if write.action == RestoreAction::Update && Metadata::of(&write.value()).is_none() {
+            effects.unbound.insert(after_prefix(write.key(), &claims));
+        }
+        if write.action != RestoreAction::Create {
+            continue;
+        }
         let own = decode::<VolumeClaim>(&write.value())
             .unwrap_or_default()
             .spec

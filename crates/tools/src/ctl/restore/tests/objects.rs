@@ -262,6 +262,33 @@ async fn only_the_claims_below_a_changed_owner_are_endangered() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_encrypted_claim_may_belong_to_whatever_is_removed() {
+    let encrypted = |text: &str| format!("k8s:enc:aesgcm:v1:one:{text}");
+    let mut it = Stopped::new();
+    let before = it.put(CLAIM, encrypted("unowned"));
+    let elsewhere = it.put("example.org/widgets/b/db", encrypted("b"));
+    let near = it.put("example.org/widgets/a/db", encrypted("a"));
+    let above = it.put("clusterroles/new", encrypted("role"));
+    it.put(CLAIM, encrypted("adopted"));
+    assert_refused(
+        &it.restore(CLAIM, before).await,
+        "--allow-claim=a/data-db-1",
+    );
+    for created in [near, above] {
+        assert_refused(
+            &it.undo(created, created).await,
+            "--allow-claim=a/data-db-1",
+        );
+    }
+    assert_written(
+        &it.undo(elsewhere, elsewhere).await,
+        &["example.org/widgets/b/db"],
+    );
+    it.options.allowed_claims = vec!["a/data-db-1".to_owned()];
+    assert_written(&it.undo(near, near).await, &["example.org/widgets/a/db"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_volume_stays_with_its_claim_and_a_claim_without_one_is_named() {
     let volume = |name: &[u8], uid: &[u8], policy: &[u8]| {
         let claim = message(&[(2, b"a"), (3, name), (4, uid)]);
