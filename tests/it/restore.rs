@@ -278,3 +278,26 @@ fn a_rescue_does_not_take_a_separate_wal_for_a_lost_one() {
         assert!(is_saved && text.contains(expected), "{text}");
     }
 }
+
+/// Saves a snapshot of revision 2.
+fn save_snapshot(path: &str) {
+    let member = Member::start(&[]);
+    member.ctl_ok(&["put", "k", "v"]);
+    member.ctl_ok(&["snapshot", "save", path]);
+}
+
+#[test]
+fn an_hourly_snapshot_with_later_ones_is_restored_only_with_a_choice_of_the_revision() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().display();
+    let file = format!("{root}/etcd-20261223T100000Z-rev2.db");
+    save_snapshot(&file);
+    let attempt =
+        |rest: &str| snapshot_command(&format!("restore {file} --data-dir={root}/{rest}"));
+    assert!(attempt("latest").0);
+    fs::write(format!("{root}/etcd-20261223T110000Z-rev90.db"), "").unwrap();
+    let (is_restored, text) = attempt("data");
+    assert!(!is_restored && text.contains("reach revision 90"), "{text}");
+    assert!(attempt("data --bump-revision=auto").0);
+    assert!(attempt("kept --bump-revision=0").0);
+}

@@ -33,6 +33,8 @@ pub(super) const MARK_COMPACTED: Flag = Flag::bool(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bump {
     None,
+    /// Like `None`, but fails if the backups have a later revision.
+    NoneIfLatest,
     By(u64),
     Auto,
     /// Like `Auto`, unless the member may be a further one of a cluster that already runs.
@@ -154,7 +156,16 @@ impl Bump {
         known: KnownRevisions,
     ) -> Result<BumpedRevision, BoxError> {
         let amount = match self {
-            Self::None => {
+            Self::NoneIfLatest if latest.max(1) < known.highest => {
+                return Err(format!(
+                    "the snapshot has revision {latest}, but the backups beside it reach revision {}, so clients such as \
+                     kube-apiserver would keep stale caches and miss changes: add --bump-revision=auto. To keep the revision, \
+                     as for a further member of a cluster that has kept it, add --bump-revision=0",
+                    known.highest
+                )
+                .into());
+            }
+            Self::None | Self::NoneIfLatest => {
                 if latest.max(1) < known.highest {
                     warn_of_regression(latest, known.highest);
                 }

@@ -34,7 +34,7 @@ pub(super) fn warning(path: &Path, plaintext: &Path) -> Result<Option<String>, B
             // The output goes to the working directory, because the file may be part of an archive.
             format!(
                 "For upstream etcd, rewrite it with this etcdutl{keys}, then delete rewritten.etcd:\n  \
-                 etcdutl snapshot restore {}{skip} --data-dir rewritten.etcd && \
+                 etcdutl snapshot restore {}{skip} --bump-revision=0 --data-dir rewritten.etcd && \
                  etcdutl snapshot save rewritten.db --data-dir rewritten.etcd",
                 shell_path(&absolute)
             )

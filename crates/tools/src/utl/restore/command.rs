@@ -86,11 +86,11 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let archive = archive(invocation)?;
     let is_archived = archive.is_some();
     // Clients may have seen later revisions even than an archive's last. Scripts that restore a
-    // file rely on etcd's behavior.
+    // file rely on etcd's behavior, and members that restore it separately must agree.
     let bump = given_bump.unwrap_or(if is_archived {
         Bump::Default
     } else {
-        Bump::None
+        Bump::NoneIfLatest
     });
     let flags = &invocation.flags;
     let own = MemberPaths::of_host();

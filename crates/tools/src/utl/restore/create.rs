@@ -152,7 +152,7 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
         };
         let bumped = match latest {
             // Its checksum or its import says what is wrong with it.
-            Err(_) if bump == Bump::None => BumpedRevision::default(),
+            Err(_) if matches!(bump, Bump::None | Bump::NoneIfLatest) => BumpedRevision::default(),
             latest => bump.raise(latest?.unwrap_or(0), located.known)?,
         };
         log_members(&new_cluster);
