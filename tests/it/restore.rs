@@ -301,3 +301,19 @@ fn an_hourly_snapshot_with_later_ones_is_restored_only_with_a_choice_of_the_revi
     assert!(attempt("data --bump-revision=auto").0);
     assert!(attempt("kept --bump-revision=0").0);
 }
+
+#[test]
+fn a_second_restore_does_not_repeat_the_revisions_of_the_data_that_it_replaces() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().display();
+    save_snapshot(&format!("{root}/saved"));
+    for format in ["native", "go"] {
+        let first = format!("restore {root}/saved --format={format} --data-dir={root}/{format}");
+        assert!(snapshot_command(&format!("{first} --bump-revision=auto")).0);
+        let second = |flags: &str| snapshot_command(&format!("{first}/restored {flags}"));
+        let advice = "--bump-revision=3999999998 --mark-compacted";
+        let (is_restored, text) = second("--bump-revision=auto");
+        assert!(!is_restored && text.contains(advice), "{text}");
+        assert!(second(advice).0);
+    }
+}

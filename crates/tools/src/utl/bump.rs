@@ -4,13 +4,14 @@
 
 use std::path::Path;
 
-use etcd_archive::{Catalog, TimelineId};
+use etcd_archive::{Catalog, TimelineId, last_revision};
 use etcd_base::disk::RealDisk;
 use etcd_base::go::{parse_uint, quote};
 use etcd_base::types::{BoxError, RestoreId, Revision};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 use etcd_platform::logging::{Line, log};
+use etcd_storage::bbolt::File;
 use etcd_storage::store::{self, Store};
 
 /// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen
@@ -189,11 +190,7 @@ impl Bump {
                          set --bump-revision to a number that exceeds them",
                     ));
                 }
-                let highest = known.highest_of_any.max(latest);
-                let target = (highest / MARGIN + 2)
-                    .unsigned_abs()
-                    .saturating_mul(MARGIN as u64);
-                target - latest.unsigned_abs()
+                automatic_revision(known.highest_of_any.max(latest)) - latest.unsigned_abs()
             }
         };
         let Some(main) = latest.checked_add_unsigned(amount) else {
@@ -223,7 +220,39 @@ impl Bump {
     }
 }
 
+/// What `auto` chooses.
+fn automatic_revision(highest: i64) -> u64 {
+    (highest / MARGIN + 2)
+        .unsigned_abs()
+        .saturating_mul(MARGIN as u64)
+}
+
 impl BumpedRevision {
+    /// Rejects a revision that the member in a directory has reached. Choosing a higher one instead
+    /// would make members disagree, because the other hosts may have lost their data.
+    pub(super) fn require_above(&self, member_dir: &Path) -> Result<(), BoxError> {
+        let reached = if Store::exists(&RealDisk, member_dir) {
+            database_revision(member_dir)
+        } else {
+            let upstream = File::open(&RealDisk, &store::database_path(member_dir)).ok();
+            upstream.and_then(|file| last_revision(&file).ok().flatten())
+        };
+        match self.revision.zip(reached) {
+            Some((revision, reached)) if revision.main <= reached => {
+                let more = automatic_revision(reached) - revision.main.unsigned_abs();
+                Err(format!(
+                    "--bump-revision=auto leads to revision {}, but {} has reached revision {reached}, so its clients would \
+                     miss changes: restore every member with --bump-revision={} --mark-compacted",
+                    revision.main,
+                    member_dir.display(),
+                    self.amount.saturating_add(more)
+                )
+                .into())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Rejects a revision that is too low, unless this may be a further member of a cluster that
     /// was restored in the same way.
     pub(super) fn check(&self, restore_id: Option<RestoreId>) -> Result<(), BoxError> {

@@ -155,6 +155,12 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             Err(_) if matches!(bump, Bump::None | Bump::NoneIfLatest) => BumpedRevision::default(),
             latest => bump.raise(latest?.unwrap_or(0), located.known)?,
         };
+        // The manual restores to a directory inside the data directory that is to be replaced.
+        if matches!(bump, Bump::Auto | Bump::Default)
+            && let Some(enclosing) = member_dir.ancestors().nth(2)
+        {
+            bumped.require_above(&enclosing.join("member"))?;
+        }
         log_members(&new_cluster);
         let _shown = progress::spinner(format!("restoring to {}", directories.data_text));
         let wal_dir = std::path::absolute(&directories.wal)?;
