@@ -35,6 +35,13 @@ fn the_survivor_takes_new_credentials_without_a_quorum_and_heeds_a_revocation() 
 
     old.set(json!({"down": true}));
     a.power_off();
+    // To this host, that looks the same as a member that runs alone beyond a broken link.
+    let output = b.run("cluster recover");
+    assert!(
+        !output.status.success() && text(&output).contains("To recover without the witness"),
+        "{}",
+        text(&output)
+    );
     // With their version, which decides between the hosts.
     let credentials = || {
         let state = std::fs::read(b.path("etc/etcd/pki/cluster/private/state.json")).unwrap();

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::host::network::reach;
+use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps};
@@ -14,7 +15,7 @@ use etcd_member::node::{FENCING_TOKEN_INTERVAL, REVOKED_TOKEN, WitnessCommand};
 /// The extra wait for a renewal of a fencing token that is late or has to be retried.
 const TOKEN_MARGIN: Duration = Duration::from_secs(15);
 const TOKEN_POLL: Duration = Duration::from_secs(3);
-/// How long reads of the store must fail before the recovery continues without it.
+/// How long reads of the store must fail before the recovery gives up.
 const OUTAGE_MIN: Duration = Duration::from_secs(20);
 const OVERRIDE: &str =
     "power off the other host, run systemctl stop etcd.socket etcd here, and repeat this command";
@@ -43,7 +44,16 @@ pub(crate) async fn plan_fence(
         let token = match fence.read_token(other.id).await {
             Ok(token) => token,
             Err(error) => {
-                host.report.warn(format!("{name} may be serving clients with the witness, which cannot be checked ({error}): make sure that it is powered off"));
+                let risk = format!(
+                    "{name} may be serving clients with the witness, which cannot be checked ({error})"
+                );
+                // The other member runs alone exactly when this host is cut off from both it and
+                // the store. Stopping this member is how the operator overrides the check.
+                if !service::is_down(MEMBER).await? {
+                    return Err(format!("{risk}. Repair the connection to the store. To recover without the witness, {OVERRIDE}").into());
+                }
+                host.report
+                    .warn(format!("{risk}: make sure that it is powered off"));
                 continue;
             }
         };
