@@ -35,6 +35,57 @@ fn a_revocation_names_a_running_member_that_does_not_read_it() {
 }
 
 #[test]
+fn the_password_ends_with_the_last_certificate_of_an_application() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    host.etcd("cert issue other --for json --prefix /other/");
+    let password = || fs::read_to_string(host.path("etc/etcd/clients/db/password")).unwrap();
+    // With the certificate of the other application.
+    let works = |password: &str| {
+        let mut put = host.command(env!("CARGO_BIN_EXE_etcdctl"), "put /db/k 1");
+        let file = |name: &str| host.path("etc/etcd/clients/other").join(name);
+        put.env("ETCDCTL_CACERT", file("ca.crt"))
+            .env("ETCDCTL_CERT", file("client.crt"))
+            .env("ETCDCTL_KEY", file("client.key"))
+            .env("ETCDCTL_USER", format!("db:{}", password.trim()))
+            .env(
+                "ETCDCTL_ENDPOINTS",
+                format!("https://127.0.0.1:{}", host.client_port),
+            );
+        put.output().unwrap().status.success()
+    };
+    let first = host.etcd("cert issue db --for json --prefix /db/");
+    host.etcd("cert issue db --for json --renew");
+    host.etcd(&format!(
+        "cert revoke {}",
+        first["serial"].as_str().unwrap()
+    ));
+    for _ in 0..2 {
+        let leaked = password();
+        assert!(works(&leaked));
+        host.converges("cert revoke db");
+        assert!(!works(&leaked));
+        host.etcd("cert issue db --for json");
+    }
+
+    let leaked = password();
+    host.systemctl("stop etcd.service");
+    let output = host.run("cert revoke db --timeout 1s");
+    assert!(
+        !output.status.success() && text(&output).contains("the password still works"),
+        "{}",
+        text(&output)
+    );
+    host.systemctl("start --no-block etcd.service");
+    host.wait_ready();
+    host.etcd("cert revoke db");
+    assert!(!works(&leaked));
+    host.etcdctl("user delete db");
+    host.etcd("cert issue db --for json --prefix /db/");
+    assert!(!works(&leaked) && works(&password()));
+}
+
+#[test]
 fn a_revocation_names_a_member_with_its_own_ca_bundle() {
     let (first, second) = (Host::new("a"), Host::new("b"));
     let result = first.etcd(INIT);

@@ -1,5 +1,6 @@
 //! `etcd cert list` and `etcd cert revoke`.
 
+use super::password;
 use crate::data;
 use crate::host::settings::CLIENT_CRL;
 use crate::host::{Host, Outcome};
@@ -85,15 +86,13 @@ pub(crate) async fn revoke(host: &Host, which: String) -> Outcome {
         )
         .into());
     }
-    host.change_pki(
-        format!("revoke the certificates of {which}"),
-        |state: &mut PkiState| {
-            for (number, issued) in &mut state.registry.certificates {
-                issued.revoked |= is_meant((number, issued));
-            }
-        },
-    )
-    .await?;
+    let mark_revoked = |state: &mut PkiState| {
+        for (number, issued) in &mut state.registry.certificates {
+            issued.revoked |= is_meant((number, issued));
+        }
+    };
+    let what = format!("revoke the certificates of {which}");
+    host.change_pki(what, mark_revoked).await?;
     host.report.field(
         "revoked",
         meant
@@ -101,19 +100,31 @@ pub(crate) async fn revoke(host: &Host, which: String) -> Outcome {
             .map(|(serial, _)| (*serial).clone())
             .collect::<Vec<_>>(),
     );
-    if let Some((_, it)) = meant.iter().find(|(_, it)| it.kind == "json") {
-        let name = &it.name;
-        host.report.note(format!("the password of {name} still works with another certificate: replace it with etcd cert issue {name} --for json --reset-password"));
+    // The revocation spreads first, because only the password needs a quorum.
+    let spread = Box::pin(spread_revocation(host, &which)).await;
+    let Some((_, issued)) = meant.iter().find(|(_, it)| it.kind == "json") else {
+        return spread;
+    };
+    // A dry run has not stored the revocation.
+    let mut revoked = host.store.state()?;
+    mark_revoked(&mut revoked);
+    let replaced = Box::pin(password::revoke(host, &revoked, &issued.name)).await;
+    match (spread, replaced) {
+        (Err(first), Err(second)) => Err(format!("{first}\n{second}").into()),
+        (spread, replaced) => spread.and(replaced),
     }
-    if !host.is_dry_run() {
-        // The members are read from the local data, so that a revocation needs no quorum.
-        let stored = data::stored(&host.service_config()?.config)?
-            .ok_or("this host's member has no data")?;
-        let replicated = host.replicate(&others(&stored)).await;
-        replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return. Repeat this command then"))?;
-        confirm_rejection(host, &stored, &which).await?;
+}
+
+async fn spread_revocation(host: &Host, which: &str) -> Outcome {
+    if host.is_dry_run() {
+        return Ok(());
     }
-    Ok(())
+    // The members are read from the local data, so that a revocation needs no quorum.
+    let stored =
+        data::stored(&host.service_config()?.config)?.ok_or("this host's member has no data")?;
+    let replicated = host.replicate(&others(&stored)).await;
+    replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return. Repeat this command then"))?;
+    confirm_rejection(host, &stored, which).await
 }
 
 /// Says which members reject a revoked certificate. Fails if one is known to ignore the CRL.

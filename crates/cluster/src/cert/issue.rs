@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use serde_json::json;
 
-use super::password::{confirm_reset, share, verify};
+use super::password::{confirm_reset, replacement, share, verify};
 use super::permissions;
 use crate::api::{Api, deadline};
 use crate::arguments::{ClientKind, Issue};
@@ -233,6 +233,13 @@ fn password(output: &CredentialDirectory, is_new: bool) -> Outcome<String> {
     Ok(password)
 }
 
+/// Whether `etcd cert revoke` has replaced the password in the directory.
+fn is_password_revoked(host: &Host, output: &CredentialDirectory, name: &str) -> Outcome<bool> {
+    let own = output.text(PASSWORD)?.unwrap_or_default();
+    let state = host.store.state()?;
+    Ok(replacement(&state, name).is_some_and(|it| it != own.trim()))
+}
+
 /// Creates the user, and grants it the given access. Fails first if it would have more.
 async fn grant(
     host: &Host,
@@ -264,7 +271,8 @@ async fn grant(
         }
         None => {
             host.step(format!("create the user {name}"), async {
-                let password = has_password.then(|| password(output, false)).transpose()?;
+                let is_new = is_password_revoked(host, output, name)?;
+                let password = has_password.then(|| password(output, is_new)).transpose()?;
                 let is_added = api.add_user(name, password.as_deref()).await?;
                 match password {
                     Some(password) if is_added => return share(host, name, &password),
@@ -349,6 +357,7 @@ async fn check_password(
         match verify(api, name, &own).await? {
             Some(true) => return share(host, name, &own),
             Some(false) => {}
+            None if is_password_revoked(host, output, name)? => {}
             None => return Ok(()),
         }
     }

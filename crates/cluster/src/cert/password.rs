@@ -4,12 +4,15 @@
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 
-use crate::api::{self, Api, deadline};
+use aws_lc_rs::digest::{SHA256, digest};
+
+use crate::api::{self, Api, USER_NOT_FOUND, deadline, unless};
 use crate::host::{Host, Outcome};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::ClientsRequest;
 use etcd_client::text;
-use etcd_pki::now;
+use etcd_pki::{Issued, PkiState, now, random_hex};
+use etcd_platform::diagnostic::shell_word;
 
 /// Whether the members accept a password; `None`: authentication is disabled.
 pub(super) async fn verify(api: &Api<'_>, name: &str, password: &str) -> Outcome<Option<bool>> {
@@ -28,11 +31,72 @@ pub(super) async fn verify(api: &Api<'_>, name: &str, password: &str) -> Outcome
 /// Records the password that a user is known to have. The other hosts get it with the certificate.
 pub(super) fn share(host: &Host, name: &str, password: &str) -> Outcome {
     if !host.is_dry_run() && host.store.state()?.password(name) != Some(password) {
-        let set =
-            |state: &mut etcd_pki::PkiState| Ok(state.set_password(name, password.to_owned()));
+        let set = |state: &mut PkiState| Ok(state.set_password(name, password.to_owned()));
         host.store.update(now(), set)?;
     }
     Ok(())
+}
+
+/// An application's certificates that came with its password, by serial number.
+fn certificates<'a>(
+    state: &'a PkiState,
+    name: &'a str,
+) -> impl Iterator<Item = (&'a String, &'a Issued)> {
+    let all = state.registry.certificates.iter();
+    all.filter(move |(_, it)| it.name == name && it.kind == "json")
+}
+
+/// The ending of a password that was chosen after the application's present revocations. By this
+/// ending, every host can tell whether an interrupted `etcd cert revoke` has replaced the password.
+fn revocation_mark(state: &PkiState, name: &str) -> String {
+    let revoked = certificates(state, name).filter(|(_, it)| it.revoked);
+    let serials: String = revoked.map(|(serial, _)| serial.as_str()).collect();
+    let hash = digest(&SHA256, serials.as_bytes());
+    let bytes: [u8; 4] = std::array::from_fn(|at| hash.as_ref()[at]);
+    format!("{:08x}", u32::from_be_bytes(bytes))
+}
+
+/// The known password, if it has replaced the one of the revoked certificates.
+pub(super) fn replacement<'a>(state: &'a PkiState, name: &str) -> Option<&'a str> {
+    let mark = revocation_mark(state, name);
+    state.password(name).filter(|it| it.ends_with(&mark))
+}
+
+/// Replaces the password that has leaked with a revoked certificate, because it works with any
+/// other application's certificate. The password stays while a valid certificate needs it.
+pub(super) async fn revoke(host: &Host, state: &PkiState, name: &str) -> Outcome {
+    let is_valid = |it: &Issued| state.registry.accepts(it) && it.not_after >= now();
+    if certificates(state, name).any(|(_, it)| is_valid(it)) {
+        return Ok(host.report.note(format!(
+            "{name} has another valid certificate, so its password is kept, and works with any certificate. If it has leaked, run \
+             etcd cert issue {} --for json --reset-password",
+            shell_word(name)
+        )));
+    }
+    if replacement(state, name).is_some() {
+        return Ok(());
+    }
+    let replace = async {
+        let password = format!("{}{}", random_hex(), revocation_mark(state, name));
+        let request = pb::AuthUserChangePasswordRequest {
+            name: name.to_owned(),
+            password: password.clone(),
+            ..Default::default()
+        };
+        let api = Api::new(host, state);
+        api.call("for a quorum", async |client| {
+            let changed = client.user_change_password(request.clone(), deadline());
+            unless(USER_NOT_FOUND, changed.await).map(drop)
+        })
+        .await?;
+        share(host, name, &password)?;
+        host.announce().await
+    };
+    let what = format!("replace the password of {name}");
+    let replaced = host.step(what, replace).await;
+    Ok(replaced.map_err(|error| {
+        format!("{error}\nThe revocation is recorded, but the password still works with another certificate: repeat this command")
+    })?)
 }
 
 /// Names the clients that a new password would lock out, and asks unless `is_confirmed`.
