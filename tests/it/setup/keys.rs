@@ -155,6 +155,23 @@ fn only_the_periodic_snapshots_of_a_directory_decide_its_key() {
     );
 }
 
+#[test]
+fn a_restore_to_an_earlier_time_keeps_encryption_required() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    let snapshot = host.path("snapshot.db").display().to_string();
+    host.etcdctl(&format!("snapshot save {snapshot}"));
+    let recipient = etcd_archive::PrivateKey::generate(&[]).public();
+    host.etcd(&format!(
+        "{INIT} --backup-to {} --backup-recipient {recipient}",
+        host.path("srv/archive").display()
+    ));
+    let is_required = || host.etcdctl("role list").contains("require-encryption");
+    assert!(is_required());
+    host.etcd(&format!("cluster restore {snapshot}"));
+    assert!(is_required());
+}
+
 /// The stand-in for systemd does not restart an archiver when its key changes.
 #[test]
 fn a_rotation_names_an_archiver_that_keeps_the_old_key() {

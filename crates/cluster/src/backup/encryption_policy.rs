@@ -10,6 +10,8 @@ use etcd_client::{Client, Error};
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_tools::archive_keys::IDENTITY_VARIABLE;
 
+const REQUIRE: &str = "make the members refuse archivers that do not encrypt";
+
 async fn has_role(client: &Client) -> Result<bool, Error> {
     let listed = client.role_list(AuthRoleListRequest {}, deadline()).await?;
     Ok(listed.roles.iter().any(|it| it == ENCRYPTION_ROLE))
@@ -29,6 +31,16 @@ impl Host {
             return Ok(false);
         }
         Api::new(self, &state).call("for a quorum", has_role).await
+    }
+
+    /// Requires encryption again after a restore to an earlier time. The shared archive key shows
+    /// that it was required, because the two are introduced together and the key is not restored.
+    pub(crate) async fn keep_encryption_required(&self) -> Outcome {
+        if !self.uses_cluster_key()? || self.is_encryption_required().await? {
+            return Ok(());
+        }
+        let api = Api::new(self, &self.store.state()?);
+        self.step(REQUIRE, api.add_role(ENCRYPTION_ROLE)).await
     }
 
     /// Adds a note if the restored data and this host's backup settings disagree about encryption.
@@ -83,12 +95,9 @@ impl Steps<'_> {
             }
             Ok(())
         };
-        self.change(
-            "make the members refuse archivers that do not encrypt",
-            async move {
-                let state = host.store.state()?;
-                Api::new(host, &state).call("for an archiver", add).await
-            },
-        );
+        self.change(REQUIRE, async move {
+            let state = host.store.state()?;
+            Api::new(host, &state).call("for an archiver", add).await
+        });
     }
 }

@@ -508,17 +508,18 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
             && Votes::new(running(&members).await.len(), members.len()).have_quorum()
     {
         host.wait_for(MEMBER).await?;
-        warn_of_restored_rules(host, config).await?;
+        check_restored_rules(host, config).await?;
     }
     Ok(())
 }
 
-async fn warn_of_restored_rules(host: &Host, config: &Config) -> Outcome {
+async fn check_restored_rules(host: &Host, config: &Config) -> Outcome {
     if let Some(state) = host
         .store
         .load()?
         .filter(|it| host.is_configured(config) && it.own().is_ok())
     {
+        host.keep_encryption_required().await?;
         if !Api::new(host, &state).is_auth_enabled().await? {
             host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
         }
