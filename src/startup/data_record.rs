@@ -2,13 +2,14 @@
 //! while its keys are elsewhere (ADR 62).
 //!
 //! The packaged units keep the record outside the data directory. Other servers have none. Data
-//! that has vanished from the recorded place was deleted or renamed on purpose, and the member
-//! starts as etcd does. A record that cannot be written does not stop the member.
+//! that has vanished from the recorded file system was deleted or renamed on purpose, and the
+//! member starts as etcd does. Data that has vanished with its file system was lost. A record that
+//! cannot be written does not stop the member.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use procfs::process::{MountInfo, Process};
@@ -47,6 +48,8 @@ struct Place {
     dedicated_wal_dir: Option<PathBuf>,
     /// `None`: the mounts are unknown.
     mounted: Option<Mounted>,
+    /// See [`volume_created`].
+    volume_created: Option<Duration>,
 }
 
 /// What a mount or an unmount changes about a path. Unlike the number of a device, it survives a
@@ -84,6 +87,38 @@ fn resolved(path: &Path) -> PathBuf {
     resolved.unwrap_or(path)
 }
 
+fn mount_of<'a>(mounts: &'a [MountInfo], path: &Path) -> Option<&'a MountInfo> {
+    let above = mounts.iter().filter(|it| path.starts_with(&it.mount_point));
+    above.max_by_key(|it| it.mount_point.components().count())
+}
+
+/// Where the root of the data's own volume is mounted. A file system in memory is no volume, since
+/// it is meant to be empty after a reboot.
+fn volume_root<'a>(mounts: &'a [MountInfo], path: &Path, record: &Path) -> Option<&'a Path> {
+    let mount = mount_of(mounts, path)?;
+    if mount.majmin == mount_of(mounts, record)?.majmin
+        || matches!(&*mount.fs_type, "tmpfs" | "ramfs")
+    {
+        return None;
+    }
+    let is_visible = |root: &MountInfo| {
+        let top = mount_of(mounts, &root.mount_point);
+        top.is_some_and(|it| it.majmin == root.majmin && it.root == "/")
+    };
+    let mut same = mounts.iter().filter(|it| it.majmin == mount.majmin);
+    let root = same.find(|it| is_visible(it))?;
+    Some(root.mount_point.as_path())
+}
+
+/// When the data's volume was formatted, since 1970: the birth time of its root directory, which no
+/// deletion changes. The ID from `statfs` would not do, because on XFS it is the device's number.
+fn volume_created(data_dir: &Path, record: &Path) -> Option<Duration> {
+    let mounts = Process::myself().ok()?.mountinfo().ok()?;
+    let root = volume_root(&mounts.0, &data_dir.join("member"), &resolved(record))?;
+    let created = root.metadata().ok()?.created().ok()?;
+    created.duration_since(UNIX_EPOCH).ok()
+}
+
 impl Mounted {
     fn of(data_dir: &Path, record: &Path) -> Option<Self> {
         let (member_dir, record) = (data_dir.join("member"), resolved(record));
@@ -94,15 +129,11 @@ impl Mounted {
     }
 
     fn among(mounts: &[MountInfo], path: &Path, record: &Path) -> Option<Self> {
-        let mount_of = |path: &Path| {
-            let above = mounts.iter().filter(|it| path.starts_with(&it.mount_point));
-            above.max_by_key(|it| it.mount_point.components().count())
-        };
-        let mount = mount_of(path)?;
+        let mount = mount_of(mounts, path)?;
         let below = path.strip_prefix(&mount.mount_point).ok()?;
         Some(Self {
             path_in_file_system: Path::new(&mount.root).iter().chain(below).collect(),
-            shares_file_system_with_record: mount.majmin == mount_of(record)?.majmin,
+            shares_file_system_with_record: mount.majmin == mount_of(mounts, record)?.majmin,
         })
     }
 }
@@ -112,6 +143,7 @@ impl Place {
         let data_dir = resolved(&config.member.data_dir);
         Self {
             mounted: Mounted::of(&data_dir, record),
+            volume_created: volume_created(&data_dir, record),
             dedicated_wal_dir: config.member.dedicated_wal_dir.as_deref().map(resolved),
             data_dir,
         }
@@ -124,6 +156,13 @@ impl Place {
             .clone()
             .zip(Mounted::of(&self.data_dir, record));
         both.is_none_or(|(then, now)| then == now)
+    }
+
+    /// Whether its volume has been formatted again, or replaced by another.
+    fn is_on_new_volume(&self, record: &Path) -> bool {
+        let now = volume_created(&self.data_dir, record);
+        let both = self.volume_created.zip(now);
+        both.is_some_and(|(then, now)| then != now)
     }
 
     fn member_dir(&self) -> PathBuf {
@@ -232,6 +271,17 @@ pub(crate) fn refusal(config: &Config) -> Option<Refusal> {
         // A restart succeeds once the disk is mounted.
         return (record.has_keys && !record.is_succeeded_by(&own, record.index, config))
             .then(|| Refusal::transient(error(text, fix.into())));
+    }
+    if record.has_keys
+        && old.is_on_new_volume(path)
+        && !own.has_database()
+        && !record.is_succeeded_by(&own, record.index, config)
+    {
+        let text = format!(
+            "this unit has served keys from {old_dir}, whose volume has been formatted or replaced"
+        );
+        let fix = "mount the old volume there, restore a backup, or replace this member if others have the keys";
+        return Some(Refusal::transient(error(text, fix.into())));
     }
     if resolved(&old.data_dir) == own.data_dir || !old.has_database() || !old.may_have_keys() {
         return None;
@@ -371,5 +421,22 @@ mod tests {
         ] {
             assert_ne!(mounted(&[mount]), mounted(&[]), "{mount}");
         }
+    }
+
+    #[test]
+    fn only_a_disk_other_than_the_records_is_a_volume() {
+        let root = |lines: &[&str]| {
+            let lines = ["8:1 / / rw - ext4"].iter().chain(lines);
+            let parse = |it| MountInfo::from_line(&format!("1 1 {it} none rw")).unwrap();
+            let mounts = Vec::from_iter(lines.map(parse));
+            let [data, record] = ["/srv/etcd/member", "/var/lib/etcd-units"].map(Path::new);
+            volume_root(&mounts, data, record).map(Path::to_path_buf)
+        };
+        let (disk, sandbox) = ("8:16 / /srv rw - xfs", "8:16 /etcd /srv/etcd rw - xfs");
+        assert_eq!(root(&[disk]), Some(PathBuf::from("/srv")));
+        assert_eq!(root(&[disk, sandbox]), root(&[disk]));
+        assert_eq!(root(&[disk, "0:9 / /srv rw - tmpfs", sandbox]), None);
+        assert_eq!(root(&["0:9 / /srv rw - tmpfs"]), None);
+        assert_eq!(root(&[]), None);
     }
 }

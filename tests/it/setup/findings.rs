@@ -106,3 +106,41 @@ fn a_recovered_cluster_remembers_that_it_had_backups() {
         "{found}"
     );
 }
+
+#[test]
+fn deleted_data_gives_an_empty_member_but_a_formatted_volume_does_not() {
+    let host = Host::new("a");
+    let data = host.path("var/lib/etcd");
+    let file_system = crate::restore::run("stat", &["-f", "-c", "%T", data.to_str().unwrap()]);
+    if file_system.contains("tmpfs") || fs::metadata(&data).unwrap().created().is_err() {
+        return crate::skip::skip("a formatted volume", "set TMPDIR to a directory on a disk");
+    }
+    // With the record on another file system, the data has a volume of its own.
+    let elsewhere = tempfile::tempdir_in("/dev/shm").unwrap();
+    let record = elsewhere.path().join("data.json");
+    let start = || {
+        let script = r#"-c 'set -a; . "$0"; exec "$ETCD_PROGRAM"'"#;
+        let settings = host.path(super::host::SETTINGS);
+        let mut command = host.command("sh", &format!("{script} {}", settings.display()));
+        etcd_harness::Process::spawn(command.env("DATA_RECORD_FILE", &record))
+    };
+    let read = || serde_json::from_slice::<serde_json::Value>(&fs::read(&record).ok()?).ok();
+    let put = format!("--endpoints 127.0.0.1:{} put k v", host.client_port);
+    for _ in 0..2 {
+        let member = start();
+        etcd_harness::until("it serves", || host.etcdctl(&put) == "OK\n");
+        wait_for("the record", || read().filter(|it| it["has_keys"] == true));
+        drop(member);
+        fs::remove_dir_all(data.join("member")).unwrap();
+    }
+    // Formatting needs privileges, so the record gets the time of an earlier volume.
+    let mut earlier = read().unwrap();
+    earlier["place"]["volume_created"] = serde_json::json!({"secs": 1, "nanos": 0});
+    earlier["has_keys"] = true.into();
+    fs::write(&record, earlier.to_string()).unwrap();
+    let member = start();
+    etcd_harness::until("the refusal", || {
+        member.stderr().contains("formatted or replaced")
+    });
+    assert!(!data.join("member").exists());
+}
