@@ -173,9 +173,9 @@ pub(super) async fn check_recovery(
         .map_or("unknown".to_owned(), |it| {
             local(at_millisecond(it.cast_signed()))
         });
+    let (index, term) = stored.last_entry;
     host.report.line(format_args!(
-        "This learner's last entry has index {}, and is from {time}.",
-        stored.last_entry.0
+        "This learner's last entry has term {term} and index {index}, and is from {time}."
     ));
     if let Some(revision) = Box::pin(last_revision(host, config, stored)).await {
         host.report
