@@ -318,6 +318,40 @@ fn the_first_member_that_responds_gives_the_snapshot() {
     assert_eq!(host.counts(), [1, 0]);
 }
 
+/// Writes a new archive key and a recovery key to a file. Returns whether that was possible.
+fn generate_key(host: &BackupHost, name: &str) -> bool {
+    let line = format!(
+        r##"age-keygen -o {name} && echo "# recovery key: $(age-keygen | age-keygen -y)" >>{name}"##
+    );
+    let is_generated = host.command(&line, &[]).capture().is_success;
+    if !is_generated {
+        skip("encrypted snapshots", "apt-get install age");
+    }
+    is_generated
+}
+
+#[test]
+fn a_snapshot_waits_for_its_encryption_outside_of_the_state_directory() {
+    let (endpoint, _calls) = snapshot_server(snapshot(true));
+    let host = BackupHost::new(&endpoint);
+    if !generate_key(&host, "key") {
+        return;
+    }
+    fs::create_dir(host.path("cache")).unwrap();
+    let (key, cache) = (host.text("key"), host.text("cache"));
+    let variables = [
+        ("ETCD_BACKUP_IDENTITY_FILE", &*key),
+        ("CACHE_DIRECTORY", &*cache),
+    ];
+    let said = host.expect(0, "unset TMPDIR; etcd-backup", &variables);
+    let created = said
+        .lines()
+        .find(|it| it.contains("created temporary db file"));
+    assert!(created.is_some_and(|it| it.contains(&cache)), "{said}");
+    assert!(host.snapshots()[0].ends_with(".db.age"));
+    assert_eq!(host.expect(0, "find cache -name '*.db*'", &[]), "");
+}
+
 #[test]
 fn an_archive_takes_the_place_of_the_snapshots() {
     let member = Member::start(&[]);

@@ -86,6 +86,8 @@ pub(crate) enum BackupError {
     NoHeadroom(#[from] NoHeadroom),
     #[error("{}: set TMPDIR to a private directory with room for the snapshot", message(.0))]
     NoScratch(Failure),
+    #[error("{} has no room for the unencrypted snapshot: free some space, or set TMPDIR in /etc/etcd/backup.conf to a private directory with room for it", .0.display())]
+    ScratchFull(PathBuf),
     #[error("the new snapshot is damaged: {}", message(.0))]
     Damaged(Failure),
     #[error(
@@ -162,6 +164,18 @@ impl BackupError {
             log::line(Level::ERROR, format_args!("Error: {message}"));
         }
         Failure::silent(failure.code)
+    }
+
+    /// Whether a download has failed because of its destination's free space.
+    pub(super) fn is_lack_of_space(&self) -> bool {
+        match self {
+            Self::NoHeadroom(_) => true,
+            Self::NoSnapshot(cause) => cause.is_lack_of_space(),
+            Self::Download(DownloadError::Broken(cause)) => {
+                matches!(&**cause, DownloadError::Write(it) if it.kind() == io::ErrorKind::StorageFull)
+            }
+            _ => false,
+        }
     }
 
     fn exit_code(&self) -> u8 {

@@ -101,11 +101,18 @@ impl SnapshotRun<'_> {
 
         let files = UnverifiedFiles::new(directory)?;
         let [plain, _, encrypted] = &files.0;
-        let scratch = keys.map_or(Ok(None), |_| self.plaintext_scratch())?;
+        let scratch = keys.map(|_| self.plaintext_scratch()).transpose()?;
         let plain = &scratch
             .as_ref()
             .map_or(plain.clone(), |it| it.path().join("snapshot.db"));
-        self.download(plain).await?;
+        match self.download(plain).await {
+            Err(error) if scratch.is_some() && error.is_lack_of_space() => {
+                return Err(BackupError::ScratchFull(
+                    parent_of(parent_of(plain)).to_owned(),
+                ));
+            }
+            downloaded => downloaded?,
+        }
         let revision = (self.check)(plain).map_err(BackupError::Damaged)?;
         let (finished, ending) = match &encryption {
             Some(encryption) => {
@@ -141,12 +148,15 @@ impl SnapshotRun<'_> {
     }
 
     /// Where a snapshot waits for its encryption, because a share must never see the plaintext.
-    /// `None`: in the service's state directory, which is private; /var/tmp may be too small.
-    fn plaintext_scratch(&self) -> Result<Option<ScratchDirectory>, BackupError> {
-        let default = (!self.settings.is_service).then(|| "/var/tmp".to_owned());
-        let parent = self.settings.variable("TMPDIR").or(default);
-        let scratch = parent.map(|parent| private_scratch(parent.as_ref()));
-        scratch.transpose().map_err(BackupError::NoScratch)
+    /// The service's state directory may be a share, or be copied to one at any time.
+    fn plaintext_scratch(&self) -> Result<ScratchDirectory, BackupError> {
+        let settings = self.settings;
+        let of_unit = settings
+            .variable("CACHE_DIRECTORY")
+            .filter(|_| settings.is_service);
+        let parent = settings.variable("TMPDIR").or(of_unit);
+        let parent = parent.as_deref().unwrap_or("/var/tmp");
+        private_scratch(Path::new(parent)).map_err(BackupError::NoScratch)
     }
 
     /// From the first endpoint that delivers a snapshot.
