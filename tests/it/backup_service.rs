@@ -353,6 +353,33 @@ fn a_snapshot_waits_for_its_encryption_outside_of_the_state_directory() {
 }
 
 #[test]
+fn a_snapshot_shows_that_encryption_is_required_when_the_roles_cannot_be_listed() {
+    let member = Member::start(&[]);
+    member.ctl_ok(&["role", "add", "etcd-backup:require-encryption"]);
+    let directory = tempfile::tempdir().unwrap();
+    let saved = directory.path().join("saved.db");
+    member.ctl_ok(&["snapshot", "save", saved.to_str().unwrap()]);
+    let (endpoint, _calls) = snapshot_server(fs::read(saved).unwrap());
+    let host = BackupHost::new(&endpoint);
+    let said = host.expect(1, "etcd-backup", &[]);
+    assert!(said.contains("requires encrypted backups"), "{said}");
+    assert!(!said.contains(".unverified.db"), "{said}");
+    assert_eq!(host.counts(), [0, 0]);
+
+    // A host with the cluster's key does not continue its unencrypted series.
+    if !generate_key(&host, &format!("run/{}", etcd_pki::names::ARCHIVE_KEY)) {
+        return;
+    }
+    host.write("state/etcd-20200101T010000Z-rev1.db", "old");
+    let said = host.expect(1, "etcd-backup", &[]);
+    assert!(
+        said.contains("move the unencrypted snapshots away"),
+        "{said}"
+    );
+    assert!(host.snapshots()[1].ends_with(".db.age"));
+}
+
+#[test]
 fn an_archive_takes_the_place_of_the_snapshots() {
     let member = Member::start(&[]);
     let host = BackupHost::new(&member.endpoint);

@@ -20,6 +20,7 @@ mod permissions;
 mod prepare;
 mod prune;
 mod reader;
+mod required_encryption;
 mod run;
 mod settings;
 mod snapshots;

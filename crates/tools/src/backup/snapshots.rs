@@ -21,6 +21,7 @@ use super::log;
 use super::member_disk::shared_disk;
 use super::members::{BackupSources, connect};
 use super::prune::prune;
+use super::required_encryption::requires_encryption;
 use super::settings::BackupSettings;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, keys_in_name};
 use crate::global::Spec;
@@ -95,16 +96,19 @@ impl SnapshotRun<'_> {
     /// Returns the new file and its revision.
     async fn save(&self, is_kept: bool) -> Result<(PathBuf, i64), BackupError> {
         let directory = &self.settings.directory;
-        let encryption = self.choose_encryption().await?;
-        let keys = encryption.as_ref().map(Encryption::keys);
-        let previous = previous(directory, keys.is_some())?;
+        let is_required = self.is_encryption_required().await;
+        let mut encryption = self.choose_encryption(is_required)?;
+        let mut latest = previous(directory, encryption.is_some())?;
 
         let files = UnverifiedFiles::new(directory)?;
-        let [plain, _, encrypted] = &files.0;
-        let scratch = keys.map(|_| self.plaintext_scratch()).transpose()?;
+        let [unencrypted, _, encrypted] = &files.0;
+        let may_be_secret = is_required != Some(false) || encryption.is_some();
+        let scratch = may_be_secret
+            .then(|| self.plaintext_scratch())
+            .transpose()?;
         let plain = &scratch
             .as_ref()
-            .map_or(plain.clone(), |it| it.path().join("snapshot.db"));
+            .map_or(unencrypted.clone(), |it| it.path().join("snapshot.db"));
         match self.download(plain).await {
             Err(error) if scratch.is_some() && error.is_lack_of_space() => {
                 return Err(BackupError::ScratchFull(
@@ -114,31 +118,48 @@ impl SnapshotRun<'_> {
             downloaded => downloaded?,
         }
         let revision = (self.check)(plain).map_err(BackupError::Damaged)?;
+        // Without a quorum, only the snapshot tells whether the cluster requires encryption.
+        let damaged = |error| BackupError::Damaged(Failure::error(error));
+        if is_required.is_none()
+            && encryption.is_none()
+            && requires_encryption(plain).map_err(damaged)?
+        {
+            encryption = self.choose_encryption(Some(true))?;
+            latest = previous(directory, true)?;
+        }
+        if scratch.is_some() {
+            require_space(directory, plain.metadata()?.len())?;
+        }
         let (finished, ending) = match &encryption {
             Some(encryption) => {
-                require_space(directory, plain.metadata()?.len())?;
                 encryption.encrypt_file(plain, encrypted)?;
                 (encrypted, format!("-{}{ENCRYPTED}", encryption.keys()))
             }
-            None => (plain, PLAIN.to_owned()),
+            None => {
+                if scratch.is_some() {
+                    copy_privately(plain, unencrypted).map_err(failed("write", unencrypted))?;
+                }
+                (unencrypted, PLAIN.to_owned())
+            }
         };
         File::open(finished)
             .and_then(|it| it.sync_all())
             .map_err(failed("fsync", finished))?;
         let kept = if is_kept { "-kept" } else { "" };
-        let prefix = name_prefix(previous.as_deref());
+        let prefix = name_prefix(latest.as_deref());
         let saved = format!("{prefix}-rev{revision}{kept}{ending}");
         let path = directory.join(&saved);
         rename_durably(finished, &path)?;
         drop(files);
 
+        let keys = encryption.as_ref().map(Encryption::keys);
         // A single snapshot is no periodic backup, whose absence would be an alarm two hours later.
         if !is_kept && let Err(error) = self.report(keys).await {
             log::warn(format_args!(
                 "note: the snapshot is saved, but its age was not reported to the members (upstream etcd does not export it): {error}"
             ));
         }
-        if let Some(previous) = previous
+        if let Some(previous) = latest
             && let Some(higher) = kept_name_if_higher(&previous, revision)
         {
             rename_durably(&directory.join(previous), &directory.join(&higher))?;
@@ -189,35 +210,43 @@ impl SnapshotRun<'_> {
         Ok(())
     }
 
+    /// Whether the settings or the cluster require it. `None`: the cluster does not say.
+    async fn is_encryption_required(&self) -> Option<bool> {
+        let is_set = |name| self.settings.variable(name).is_some();
+        if is_set(IDENTITY_VARIABLE) || is_set(RECIPIENTS_VARIABLE) {
+            return Some(true);
+        }
+        self.sources.is_encryption_required().await.ok()
+    }
+
     /// The configured keys or, without any, the cluster's.
-    async fn choose_encryption(&self) -> Result<Option<Encryption>, BackupError> {
+    fn choose_encryption(
+        &self,
+        is_required: Option<bool>,
+    ) -> Result<Option<Encryption>, BackupError> {
         let mut identity = self.settings.variable(IDENTITY_VARIABLE);
         let recipients = self.settings.variable(RECIPIENTS_VARIABLE);
         if identity.is_none() && recipients.is_none() {
-            identity = self.cluster_key().await?.map(|it| it.display().to_string());
+            identity = self
+                .cluster_key(is_required)?
+                .map(|it| it.display().to_string());
         }
         Ok(encryption(identity, recipients)?)
     }
 
     /// The key from `etcd cluster`, unless the cluster is known to allow plaintext. Members cannot
     /// tell this service from `etcdctl snapshot save`, so it enforces their requirement itself.
-    async fn cluster_key(&self) -> Result<Option<&PathBuf>, BackupError> {
-        let is_required = self.sources.is_encryption_required().await;
+    fn cluster_key(&self, is_required: Option<bool>) -> Result<Option<&PathBuf>, BackupError> {
         let directory = self.settings.directory.clone();
         let names = snapshot_names(&directory)?;
         // A periodic run continues what the directory has, but never with another key.
         let latest = latest_in_series(&names).cloned();
         let default = self.is_once || latest.is_none();
         let encrypts = latest.as_ref().is_some_and(|it| it.ends_with(ENCRYPTED))
-            || is_required.as_ref().copied().unwrap_or(default);
+            || is_required.unwrap_or(default);
         let Some(key) = self.settings.cluster_key.as_ref().filter(|_| encrypts) else {
-            match is_required {
-                Ok(true) => return Err(BackupError::EncryptionRequired),
-                Ok(false) => {}
-                // Without a quorum, the snapshot matters more than the rule.
-                Err(error) => log::warn(format_args!(
-                    "note: the roles cannot be listed, so it is unknown whether the cluster requires encryption: {error}"
-                )),
+            if is_required == Some(true) {
+                return Err(BackupError::EncryptionRequired);
             }
             return Ok(None);
         };
@@ -399,6 +428,17 @@ fn kept_name_if_higher(name: &str, revision: i64) -> Option<String> {
     let (number, ending) = rest.split_at(rest.find(['.', '-'])?);
     let ending = ending.strip_prefix("-kept").unwrap_or(ending);
     (number.parse::<i64>().ok()? > revision).then(|| format!("{prefix}Z-rev{number}-kept{ending}"))
+}
+
+/// Unlike `fs::copy`, it does not change a file's mode, which some shares refuse.
+fn copy_privately(from: &Path, to: &Path) -> io::Result<()> {
+    let mut copy = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(to)?;
+    io::copy(&mut File::open(from)?, &mut copy)?;
+    copy.sync_all()
 }
 
 fn rename_durably(from: &Path, to: &Path) -> Result<(), PathError> {

@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 
 use super::calls::{SourceError, soon};
 use crate::backup::reader::FileReader;
+use crate::backup::required_encryption::requires_encryption;
 use etcd_archive::{UnusableWal, UpstreamMember, check_wal};
 use etcd_base::disk::{Disk, RealDisk};
 use etcd_base::pb::archivepb::FollowRequest;
@@ -21,8 +22,6 @@ use etcd_base::types::BoxError;
 use etcd_client::{Client, Error, text};
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_core::machine::{Command, Request};
-use etcd_storage::bbolt::{BboltError, File};
-use etcd_storage::store::Bucket;
 use etcd_storage::wal::Metadata;
 
 /// Interval between queries for the role that requires encryption, once it has been seen. Each adds
@@ -90,20 +89,10 @@ impl UpstreamConnection {
     /// Fails if this snapshot must not be archived.
     pub(super) fn admit_snapshot(&self, path: &Path) -> Result<(), BoxError> {
         match &self.directory.role_marker {
-            Some(marker) if has_role(path)? => Err(encryption_required(marker).into()),
+            Some(marker) if requires_encryption(path)? => Err(encryption_required(marker).into()),
             _ => Ok(()),
         }
     }
-}
-
-fn has_role(snapshot: &Path) -> Result<bool, BboltError> {
-    let file = File::open(&RealDisk, snapshot)?;
-    let name = ENCRYPTION_ROLE.as_bytes();
-    let Some(roles) = file.find_bucket(Bucket::AuthRoles.name())? else {
-        return Ok(false);
-    };
-    let mut rows = file.rows_from(&roles, name);
-    Ok(rows.next()?.is_some_and(|(key, _)| key == name))
 }
 
 /// Records that the role exists, and returns the error for it.
