@@ -50,18 +50,22 @@ fn with_each_server(test: impl Fn(&Path) + Sync) {
     with_each(programs, test);
 }
 
-/// Forwards each connection to a member, except for the calls that upstream etcd lacks.
-fn hide_extensions(runtime: &Runtime, member: String) -> String {
+/// Forwards each connection to a member, except for the calls that upstream etcd lacks. Calls of
+/// the method `stalled` get no response.
+fn hide_extensions(runtime: &Runtime, member: String, stalled: Option<&'static str>) -> String {
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"));
     let listener = listener.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let forward = async |client, member: String| {
+    let forward = async |client, member: String, stalled: Option<&'static str>| {
         let socket = TokioIo::new(tokio::net::TcpStream::connect(member).await.ok()?);
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), socket);
         let (sender, connection) = handshake.await.ok()?;
         let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let mut sender = sender.clone();
             async move {
+                if stalled.is_some_and(|it| request.uri().path().ends_with(it)) {
+                    std::future::pending::<()>().await;
+                }
                 if request.uri().path().starts_with("/etcdserverpb.") {
                     let response = sender.send_request(request).await;
                     return response.map(|it| it.map(BodyExt::boxed));
@@ -83,7 +87,7 @@ fn hide_extensions(runtime: &Runtime, member: String) -> String {
     };
     runtime.spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(forward(client, member.clone()));
+            tokio::spawn(forward(client, member.clone(), stalled));
         }
     });
     address
@@ -105,7 +109,7 @@ impl Beside {
         let proxy = Runtime::new().unwrap();
         let mut endpoint = member.endpoint.clone();
         if upstream_programs().is_empty() {
-            endpoint = hide_extensions(&proxy, endpoint);
+            endpoint = hide_extensions(&proxy, endpoint, None);
         }
         Self {
             process: None,
@@ -286,14 +290,15 @@ fn a_mixed_load_is_verified_and_restored_in_every_form() {
             archiver.restore(&[]).as_ref() == Ok(&expected)
         });
         archiver.stop();
+        assert_eq!(status(member)["raftIndex"], index);
+        assert!(upstream_programs().is_empty() || segments() == before);
         archiver.start();
         archiver.wait_for_failure(false);
         archiver.stop();
-        assert_eq!(
-            (status(member)["raftIndex"].take(), archiver.timelines()),
-            (index, 1)
-        );
-        assert!(upstream_programs().is_empty() || segments() == before);
+        assert_eq!(archiver.timelines(), 1);
+        // An archiver without keys asks once for the role that requires encryption.
+        let last = status(member)["raftIndex"].as_u64().unwrap();
+        assert!(last <= index.as_u64().unwrap() + 1);
 
         // A deletion may have left no key to restore.
         let has_keys = |at: &usize| !model(&changes[..=*at]).is_empty();
@@ -413,6 +418,34 @@ fn an_unencrypted_archiver_stops_while_the_cluster_requires_encryption() {
         assert_eq!(files(&later.location, ".db"), Vec::<PathBuf>::new());
         member.ctl_ok(&["role", "delete", "etcd-backup:require-encryption"]);
         archiver.until("secret", || archiver.restore(&[]) == Ok(keys(&member)));
+    });
+}
+
+#[test]
+fn a_new_unencrypted_archiver_uploads_no_change_during_its_first_snapshot() {
+    with_each_server(|etcd| {
+        let member = Member::start_binary(etcd, &[]);
+        let (directory, proxy) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
+        member.ctl_ok(&["role", "add", "etcd-backup:require-encryption"]);
+        // The archiver begins near the end of the log.
+        for _ in 0..5 {
+            member.ctl_ok(&["put", "earlier", "value"]);
+        }
+        let mut archiver = Beside::new(&member, directory.path());
+        archiver.endpoint = hide_extensions(&proxy, member.endpoint.clone(), Some("/Snapshot"));
+        archiver.start();
+        archiver.until("refusal", || {
+            member.ctl_ok(&["put", "secret", "value"]);
+            for path in files(directory.path(), ".log.gz") {
+                let mut unpacked = flate2::read::MultiGzDecoder::new(fs::File::open(path).unwrap());
+                let mut log = Vec::new();
+                std::io::copy(&mut unpacked, &mut log).unwrap();
+                assert!(!String::from_utf8_lossy(&log).contains("secret"));
+            }
+            archiver
+                .log()
+                .contains("this cluster requires encrypted backups")
+        });
     });
 }
 

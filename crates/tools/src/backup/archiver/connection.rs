@@ -60,7 +60,7 @@ impl MemberConnection {
         let upstream = match wal {
             Some(directory) if is_upstream(&client).await.map_err(failed)? => {
                 let client = client.clone();
-                Some(Rc::new(UpstreamConnection { client, directory }))
+                Some(Rc::new(UpstreamConnection::new(client, directory)))
             }
             _ => None,
         };

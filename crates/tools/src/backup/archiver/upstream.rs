@@ -1,5 +1,6 @@
 //! The archiver's connection to an upstream etcd member on this host, whose WAL it reads (ADR 65).
 
+use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,8 +40,11 @@ pub(super) struct WalDirectory {
 }
 
 pub(super) struct UpstreamConnection {
-    pub(super) client: Client,
-    pub(super) directory: WalDirectory,
+    client: Client,
+    directory: WalDirectory,
+    /// The entry after those that were admitted. If entries are skipped, as by a new timeline, one
+    /// of them may have added the role that requires encryption.
+    next_index: Cell<u64>,
 }
 
 /// Checks that an archiver could read this WAL directory of the member that a client is connected
@@ -54,7 +58,7 @@ pub async fn check_upstream(
         reader: None,
         role_marker: None,
     };
-    check_wal(&UpstreamConnection { client, directory }).await
+    check_wal(&UpstreamConnection::new(client, directory)).await
 }
 
 /// Whether a member lacks the service that streams its log.
@@ -74,6 +78,14 @@ pub(super) async fn is_upstream(client: &Client) -> Result<bool, Status> {
 }
 
 impl UpstreamConnection {
+    pub(super) fn new(client: Client, directory: WalDirectory) -> Self {
+        Self {
+            client,
+            directory,
+            next_index: Cell::new(0),
+        }
+    }
+
     fn endpoint(&self) -> String {
         self.client.endpoints().join(",")
     }
@@ -137,8 +149,15 @@ impl UpstreamMember for UpstreamConnection {
     }
 
     async fn admit(&self, entries: &[Entry]) -> Result<(), BoxError> {
-        let Some(marker) = &self.directory.role_marker else {
+        let (Some(marker), Some(first), Some(last)) =
+            (&self.directory.role_marker, entries.first(), entries.last())
+        else {
             return Ok(());
+        };
+        let has_skipped = first.index > self.next_index.get();
+        let admitted = || {
+            self.next_index
+                .set(self.next_index.get().max(last.index.saturating_add(1)))
         };
         let mut commands = entries.iter().filter_map(Request::of_entry);
         let adds_role = |request: Request| matches!(request.command, Command::AuthRoleAdd(add) if add.name == ENCRYPTION_ROLE);
@@ -146,7 +165,10 @@ impl UpstreamMember for UpstreamConnection {
             Ok(seen) if seen.elapsed().is_ok_and(|it| it < ROLE_INTERVAL) => {
                 return Err(SourceError::EncryptionRequired.into());
             }
-            Err(_) if !commands.any(adds_role) => return Ok(()),
+            Err(_) if !has_skipped && !commands.any(adds_role) => {
+                admitted();
+                return Ok(());
+            }
             _ => {}
         }
         let role = ENCRYPTION_ROLE.to_owned();
@@ -159,6 +181,7 @@ impl UpstreamMember for UpstreamConnection {
             Err(error) if error.is("etcdserver: role name not found") => {
                 // If it remains, the member is asked again.
                 let _ = fs::remove_file(marker);
+                admitted();
                 Ok(())
             }
             Err(error) => Err(self.failed(error).into()),
