@@ -54,6 +54,9 @@ pub struct Recovered<S> {
     pub is_last: bool,
     /// Whether files of format 1 were used, which are not bound to their history.
     pub is_unproved: bool,
+    /// Whether it is a snapshot of the target's revision that may have later changes without a
+    /// revision, such as those of users and roles. Its keys are exact.
+    pub(super) may_be_later: bool,
 }
 
 /// An archive to recover from.
@@ -294,9 +297,11 @@ impl Archive {
             _ => None,
         };
         let timeline = knowing.as_ref().unwrap_or(timeline);
+        // The entry at which a replay from an earlier snapshot has reached the target.
+        let mut reached_at = None;
         for (name, before) in timeline.bases(target) {
             let replayed = self.replay_confirmed::<S>(timeline, name, target, last_index, scratch);
-            let found = match Box::pin(replayed).await {
+            let mut found = match Box::pin(replayed).await {
                 Ok(Some(found)) => found,
                 Ok(None) => continue,
                 // The next snapshot has the target's revision too, and needs no replay.
@@ -307,8 +312,11 @@ impl Archive {
             };
             let (index, _) = found.state.position();
             if before.is_none_or(|before| found.shortfall.is_none() && index < before) {
+                found.may_be_later =
+                    target == Target::Revision(name.revision) && reached_at != Some(name.index);
                 return Ok(found);
             }
+            reached_at = found.shortfall.is_none().then_some(index);
         }
         Err(NotCovered::DamagedSnapshots(timeline.id).into())
     }
@@ -391,6 +399,7 @@ impl Archive {
                 shortfall: None,
                 is_last: false,
                 is_unproved: false,
+                may_be_later: false,
             },
             deferred: Vec::new(),
             revisions: RevisionCheck::new(name),

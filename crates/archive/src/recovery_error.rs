@@ -54,6 +54,19 @@ pub enum NotCovered {
         "every snapshot of {0} before the recovery target is damaged; `etcdutl backup list` shows the others"
     )]
     DamagedSnapshots(TimelineId),
+    /// The log does not lead to a revision, and a snapshot has it.
+    #[error(
+        "revision {revision} can only be restored from the snapshot of {}, which may include later changes to users and roles. To \
+         restore that snapshot, replace --revision with --timeline={} --index={index}. For `etcdutl snapshot save`, use \
+         --at={time}. To exclude such changes, choose an earlier target from `etcdutl backup list`",
+        local(*time), timeline.selector()
+    )]
+    LaterUsers {
+        timeline: TimelineId,
+        index: u64,
+        revision: i64,
+        time: Timestamp,
+    },
     /// As far as that shows without a replay.
     #[error(
         "{shortfall}: add --accept-earlier to restore the nearest earlier recovery point. According to the archive's file names, {nearest}"

@@ -17,7 +17,8 @@ use etcd_storage::bbolt::{self, BboltError};
 use etcd_storage::store::{Edit, Importer, Loaded, PAGE_CACHE_BYTES, Store, StoreError, Values};
 
 use super::log_file::ArchivedEntry;
-use super::recovery::Replayed;
+use super::recovery::{Recovered, Replayed};
+use super::recovery_error::{NotCovered, RecoveryError};
 
 /// Size of changes after which a checkpoint is written.
 const CHECKPOINT_BYTES: usize = 32 << 20;
@@ -180,6 +181,24 @@ impl Replay {
     pub fn finish(mut self) -> Result<Store, BoxError> {
         self.checkpoint()?;
         self.database.take()
+    }
+}
+
+impl Recovered<Replay> {
+    /// Fails if the users and roles may be later than the target. A restore of keys alone need not
+    /// ask.
+    pub fn require_exact_users(&self) -> Result<(), RecoveryError> {
+        // Every change of a user or a role raises the auth revision, which begins at 1.
+        if self.may_be_later && self.state.view().auth.revision() > 1 {
+            return Err(NotCovered::LaterUsers {
+                timeline: self.snapshot.timeline,
+                index: self.snapshot.index,
+                revision: self.snapshot.revision,
+                time: self.snapshot.time,
+            }
+            .into());
+        }
+        Ok(())
     }
 }
 

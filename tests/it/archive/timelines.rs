@@ -87,6 +87,22 @@ fn an_archive_of_format_1_is_restored_and_continued() {
 }
 
 #[test]
+fn a_revision_is_not_restored_with_later_roles() {
+    let (member, directory) = (Member::start(&[]), tempfile::tempdir().expect("directory"));
+    put(&member, "a");
+    member.ctl_ok(&["role", "add", "mistake"]);
+    archiving(&member, directory.path(), || put(&member, "b"));
+    let archive = format!("--from={}/archive", directory.path().display());
+    let error = restored(&[], &archive, &["--revision=2"]).expect_err("a later role");
+    let (_, advice) = error.split_once("replace --revision with ").expect(&error);
+    let (flags, _) = advice.split_once(". ").expect(&error);
+    assert_eq!(keys(&archive, &Vec::from_iter(flags.split(' '))), "a");
+    assert_eq!(keys(&archive, &["--revision=3"]), "a b");
+    // The snapshot's keys are those of its revision.
+    member.ctl_ok(&["export", "a", "--revision=2", &archive]);
+}
+
+#[test]
 fn each_restore_of_the_same_point_starts_a_timeline() {
     let directory = tempfile::tempdir().expect("temporary directory");
     let archive = format!("--from={}/archive", directory.path().display());

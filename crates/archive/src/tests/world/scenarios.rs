@@ -99,7 +99,9 @@ fn a_revision_excludes_later_entries_of_a_snapshot_while_the_log_leads_to_it() {
         for index in [expected.index, expected.index + 1] {
             let archive = world.open(&files).await;
             let found = archive.recover::<Model>(&options, world.scratch.path());
-            assert_eq!(found.await.unwrap().state, Model { index, ..expected });
+            let found = found.await.unwrap();
+            assert_eq!(found.state, Model { index, ..expected });
+            assert_eq!(found.may_be_later, index > expected.index);
             files.retain(|name, _| name.ends_with(".db"));
         }
     });
