@@ -111,6 +111,7 @@ impl RestoreSource {
             } => (location, archive, wanted, members),
         };
         let found = recovery_flags::find(archive, wanted, scratch).await?;
+        found.require_exact_users().map_err(Failure::error)?;
         let (index, revision) = found.state.position();
         let mut shortfall = found.shortfall.as_ref().map(ToString::to_string);
         let is_later = |it: &&MemberRevision| {
