@@ -299,3 +299,57 @@ fn etcdctl_prints_no_password_of_an_endpoint() {
         assert_absent(&[OPTION_PASSWORD], &text, Path::new(&command.join(" ")));
     }
 }
+
+#[test]
+fn a_watch_ends_with_the_password_that_opened_it() {
+    let member = Member::start(&["--bcrypt-cost=4"]);
+    for line in [
+        "user add root:old",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        member.ctl(line).expect_success();
+    }
+    let request = |path: &str, token: &str, body: &str| {
+        let bytes = body.len();
+        format!("POST /v3/{path} HTTP/1.0\r\n{token}Content-Length: {bytes}\r\n\r\n{body}")
+    };
+    let post = |request: String| {
+        let (head, body) = crate::http::exchange(&member.endpoint, &request);
+        assert!(head[0].ends_with("200 OK"), "{body}");
+        serde_json::from_str::<serde_json::Value>(&body).expect("JSON")
+    };
+    let login = post(request(
+        "auth/authenticate",
+        "",
+        r#"{"name":"root","password":"old"}"#,
+    ));
+    let token = format!(
+        "Authorization: {}\r\n",
+        login["token"].as_str().expect("token")
+    );
+    let mut watch = TcpStream::connect(&member.endpoint).expect("connect");
+    watch
+        .set_read_timeout(Some(Duration::from_secs(60)))
+        .expect("timeout");
+    let create = request("watch", &token, r#"{"create_request":{"key":"aw=="}}"#);
+    watch.write_all(create.as_bytes()).expect("send");
+    let mut read_until = |ends: &[&str]| {
+        let mut text = String::new();
+        while !ends.iter().any(|end| text.contains(end)) {
+            let mut byte = [0];
+            watch.read_exact(&mut byte).expect(&text);
+            text.push(char::from(byte[0]));
+        }
+        text
+    };
+    read_until(&["\"created\""]);
+    post(request(
+        "auth/user/changepw",
+        &token,
+        r#"{"name":"root","password":"new"}"#,
+    ));
+    member.ctl("--user=root:new put k v").expect_success();
+    let rest = read_until(&["\"events\"", "log in and watch again"]);
+    assert!(!rest.contains("\"events\""), "{rest}");
+}

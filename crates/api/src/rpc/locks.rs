@@ -150,11 +150,26 @@ impl Services {
                 .map_err(status::of)
         });
         self.end_audit(context, auditing, permitted.as_ref());
-        let observer = Observer::new(keys?, &request.name);
-        Ok(stream::try_unfold(observer, async |mut observer| {
+        let keys = keys?;
+        let (services, reader) = (self.clone(), keys.reader.clone());
+        let password = move || match &reader {
+            Reader::Token(name) => services.node.view().auth.password_hash(name).ok().cloned(),
+            Reader::Anonymous | Reader::Certificate(_) => None,
+        };
+        let first_password = password();
+        let observer = Observer::new(keys, &request.name);
+        let leaders = stream::try_unfold(observer, async |mut observer| {
             let leader = observer.next().await?;
-            Ok(Some((leader, observer)))
-        }))
+            Ok::<_, Status>(Some((leader, observer)))
+        });
+        // The observer opens a new watch whenever one ends, without another look at the token.
+        Ok(futures_util::StreamExt::map(
+            leaders,
+            move |leader: Result<LeaderResponse, Status>| match (&first_password, password()) {
+                (Some(first), Some(current)) if *first != current => Err(status::login_required()),
+                _ => leader,
+            },
+        ))
     }
 
     async fn keys(self: &Arc<Self>, context: &Context) -> Result<Keys, Status> {

@@ -200,13 +200,11 @@ impl Auth {
         changed.map(|(name, _)| name.as_str())
     }
 
-    /// Whether a user may have been deleted since an earlier state, added again and granted a role.
-    /// A snapshot or a batch of entries can hide those three changes, but not the new password.
-    pub(crate) fn may_have_replaced(&self, former: &Self, name: &str) -> bool {
+    /// Whether a user's password differs from that in an earlier state. That also shows a user who
+    /// was deleted and added again, which a snapshot or a batch of entries can hide.
+    pub(crate) fn has_new_password(&self, former: &Self, name: &str) -> bool {
         let (then, now) = (former.users.get(name), self.users.get(name));
-        self.revision >= former.revision.saturating_add(3)
-            && (then.zip(now))
-                .is_some_and(|(then, now)| then.record.password != now.record.password)
+        (then.zip(now)).is_some_and(|(then, now)| then.record.password != now.record.password)
     }
 
     /// The names of all roles, in order.

@@ -62,7 +62,7 @@ pub enum Delivery {
     /// All watchers of the stream ended because they lost their permission.
     AllDenied,
     /// All watchers of the stream ended because their client has not logged in since authentication
-    /// was enabled, or since its user may have been replaced.
+    /// was enabled, or since its user's password has changed.
     LoginRequired,
     /// All watchers of the stream have received everything up to `revision`.
     Progress { revision: i64 },

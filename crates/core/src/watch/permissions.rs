@@ -15,7 +15,7 @@ use super::watcher::WatchRange;
 use crate::auth::{Auth, AuthError};
 
 /// On whose behalf a stream watches. A token is checked only when a watcher is created, so the
-/// watcher outlives it.
+/// watcher outlives it, but not its password.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Reader {
     #[default]
@@ -64,7 +64,7 @@ impl Permissions {
         let mut concerned = BTreeSet::new();
         for name in self.auth.users_changed_since(former) {
             let is_unaffected = |used: &BTreeMap<Bytes, Bytes>| {
-                !self.auth.may_have_replaced(former, name)
+                !self.auth.has_new_password(former, name)
                     && (used.iter()).all(|(begin, end)| self.auth.may_read(name, begin, end))
             };
             if !self.used.get(name).is_none_or(is_unaffected) {

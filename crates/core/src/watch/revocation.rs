@@ -1,4 +1,4 @@
-//! Ends the watchers that have lost their permission.
+//! Ends the watchers that have lost their permission, or whose password has changed.
 //!
 //! The hub receives each new state of users and roles before the changes of keys that follow it, so
 //! a watcher gets no event that was written after it lost its permission.
@@ -33,7 +33,7 @@ impl Hub {
         let stream = &self.streams[id.0 as usize];
         let has_stale_login = match &stream.reader {
             Reader::Token(name) => {
-                !former.is_enabled() || self.permissions.auth.may_have_replaced(former, name)
+                !former.is_enabled() || self.permissions.auth.has_new_password(former, name)
             }
             Reader::Anonymous | Reader::Certificate(_) => false,
         };

@@ -70,20 +70,51 @@ fn deleting_a_user_ends_its_streams() {
 }
 
 #[test]
-fn a_client_must_log_in_once_authentication_is_enabled_but_its_watch_outlives_the_token() {
+fn a_client_must_log_in_once_authentication_is_enabled() {
     run(async |world| {
         let anonymous = watching(world, &User::anonymous(), &["a"]).await;
-        let (root, user) = root_and(world, "s", &[(Read, "a", "z")]).await;
-        let mut logged_in = watching(world, &user, &["a"]).await;
-        let change = AuthUserChangePasswordRequest {
-            name: "s".into(),
-            password: "new".into(),
-            ..Default::default()
-        };
-        root.must(world, "Auth/UserChangePassword", &change).await;
+        let (root, _) = root_and(world, "s", &[(Read, "a", "z")]).await;
         root.put(world, "a", 0).await;
         assert_ends(anonymous, "14").await;
-        assert_eq!(logged_in.next::<WatchResponse>().await.events.len(), 1);
+    });
+}
+
+async fn change_password(world: &TestMember, root: &User) {
+    let change = AuthUserChangePasswordRequest {
+        name: "s".into(),
+        password: "new".into(),
+        ..Default::default()
+    };
+    root.must(world, "Auth/UserChangePassword", &change).await;
+}
+
+#[test]
+fn a_new_password_ends_the_watches_of_its_user_only() {
+    run(async |world| {
+        let (root, user) = root_and(world, "s", &[(Read, "a", "z")]).await;
+        let stale = watching(world, &user, &["a"]).await;
+        let mut other = watching(world, &root, &["a"]).await;
+        change_password(world, &root).await;
+        root.put(world, "a", 0).await;
+        assert_ends(stale, "14").await;
+        assert_eq!(other.next::<WatchResponse>().await.events.len(), 1);
+    });
+}
+
+#[test]
+fn a_new_password_ends_the_observation_of_an_election() {
+    run(async |world| {
+        let (root, user) = root_and(world, "s", &[(Read, "e/", "e0")]).await;
+        root.put(world, "e/1", 0).await;
+        let request = super::asked(
+            "/v3electionpb.Election/Observe",
+            &LeaderRequest { name: "e".into() },
+        );
+        let mut stream = Stream::of(world.send(super::locks::with_token(&user, request)).await);
+        assert!(stream.next::<LeaderResponse>().await.kv.is_some());
+        change_password(world, &root).await;
+        root.put(world, "e/1", 0).await;
+        assert_ends(stream, "14").await;
     });
 }
 

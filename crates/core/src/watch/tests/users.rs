@@ -43,8 +43,6 @@ pub(super) fn auth_change() -> impl Strategy<Value = AuthChange> {
 struct User {
     /// `None`: the user does not exist.
     password: Option<u32>,
-    /// Its first password, which tells it from earlier users of its name.
-    added: u32,
     is_root: bool,
     grants: BTreeSet<usize>,
 }
@@ -140,7 +138,6 @@ impl Users {
             AuthChange::ToggleUser(user) if self.users[user].password.is_none() => {
                 self.add_user(NAMES[user]);
                 self.grant_role(NAMES[user], NAMES[user]);
-                self.users[user].added = self.passwords;
                 self.users[user].password = Some(self.passwords);
             }
             AuthChange::ToggleUser(user) => {
@@ -195,15 +192,12 @@ impl Users {
 
     /// Whether a stream that has lost no permission must end, because its login has.
     pub(super) fn ends_login(&self, former: &Self, stream: usize) -> bool {
-        stream == 0
-            && self.is_enabled
-            && (!former.is_enabled || self.users[0].added != former.users[0].added)
+        let has_new_password = self.users[0].password != former.users[0].password;
+        stream == 0 && self.is_enabled && (!former.is_enabled || has_new_password)
     }
 
-    /// Whether it may end, because the hub cannot tell that from what has happened.
+    /// Whether it may be told to log in, as any stream may when authentication is enabled.
     pub(super) fn may_end_login(&self, former: &Self, stream: usize) -> bool {
-        let hides_changes = self.auth.revision() >= former.auth.revision() + 3;
-        let has_new_password = self.users[0].password != former.users[0].password;
-        self.is_enabled && (!former.is_enabled || stream == 0 && hides_changes && has_new_password)
+        self.is_enabled && !former.is_enabled || self.ends_login(former, stream)
     }
 }
