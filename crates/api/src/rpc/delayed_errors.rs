@@ -8,32 +8,13 @@ use tonic::{Code, Status};
 
 use super::read::{Read, ReadResponse};
 use super::services::Services;
-use etcd_base::pb::etcdserverpb::AlarmType;
-use etcd_core::machine::{ApplyError, Response};
 use etcd_http::grpc::Context;
-use etcd_member::node::NodeError;
 
 /// Less than the default timeout of `etcdctl`.
 const DELAY_MAX: Duration = Duration::from_secs(3);
-const ALARM_INTERVAL: Duration = Duration::from_millis(5);
 const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Services {
-    /// As with etcd, a write that has exceeded the quota fails once the alarm is active.
-    pub(super) async fn fail_write(&self, error: NodeError) -> Result<Response, NodeError> {
-        if matches!(error, NodeError::Apply(ApplyError::NoSpace)) {
-            let is_alarm_due = || {
-                let view = self.node.view();
-                view.has_exceeded_quota && !view.alarms.is_raised(AlarmType::Nospace)
-            };
-            let began = Instant::now();
-            while is_alarm_due() && began.elapsed() < DELAY_MAX {
-                sleep(ALARM_INTERVAL).await;
-            }
-        }
-        Err(error)
-    }
-
     /// Repeats a read that has met a corrupt value, while another member may still supply a copy.
     pub(super) async fn retry_read(
         self: &Arc<Self>,

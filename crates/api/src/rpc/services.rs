@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use http::{HeaderMap, HeaderName};
 use tokio::sync::watch;
@@ -288,14 +287,9 @@ impl Services {
         caller: Caller,
         command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + 'a {
-        let fail = |error| Box::pin(self.fail_write(error));
         let work = self.node.write_work(&caller, &command);
         if let Some(permit) = self.node.try_admit(meter, work, &caller, &command) {
-            return Either::Left(
-                self.node
-                    .propose_admitted(permit, caller, command)
-                    .or_else(fail),
-            );
+            return Either::Left(self.node.propose_admitted(permit, caller, command));
         }
         if work > CHEAP_WORK_MAX {
             describe(meter, &command);
@@ -305,7 +299,7 @@ impl Services {
             let (permit, ordered) = self.node.admit(meter, work, &caller, &command).await?;
             let applied = self.node.propose_admitted(permit, caller, command);
             drop(ordered);
-            applied.or_else(fail).await
+            applied.await
         }))
     }
 

@@ -124,7 +124,6 @@ impl Machine {
             !matches!(applied.effect, Some(Effect::CompactionScheduled { .. }));
         if over_quota {
             self.has_exceeded_quota = true;
-            applied.result = Err(ApplyError::NoSpace);
             applied.effect = applied.effect.or(Some(Effect::QuotaExceeded));
         }
         Ok(applied)

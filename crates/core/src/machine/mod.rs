@@ -70,14 +70,13 @@ pub struct Config {
     pub quota_bytes: Option<i64>,
 }
 
-/// Why a request had no effect. With [`ApplyError::NoSpace`] it may still have been applied, as the
-/// last one before the alarm.
+/// Why a request had no effect.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ApplyError {
     /// A CORRUPT alarm is raised.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// A NOSPACE alarm is raised, or this request exceeded the quota.
+    /// A NOSPACE alarm is raised.
     #[error("etcdserver: no space")]
     NoSpace,
     /// Rejected by the key space.

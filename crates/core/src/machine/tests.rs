@@ -136,11 +136,11 @@ fn alarms_block_only_the_affected_requests() {
 }
 
 #[test]
-fn the_write_that_exceeds_the_quota_is_applied_but_fails_and_is_reported() {
+fn the_write_that_exceeds_the_quota_succeeds_and_is_reported() {
     let mut fixture = Fixture::new(Some(100_000));
     assert!(fixture.put("a", &[0; 1000], 0).result.is_ok());
     let applied = fixture.put("b", &[0; 99_000], 0);
-    assert_eq!(applied.result, Err(ApplyError::NoSpace));
+    assert!(applied.result.is_ok());
     assert_eq!(applied.effect, Some(Effect::QuotaExceeded));
     assert!(
         applied.changes.is_some(),
@@ -163,12 +163,12 @@ fn history_that_is_being_pruned_does_not_count_against_the_quota() {
             physical: false,
         },
     ));
-    assert!(fixture.put("b", b"1", 0).result.is_ok());
+    assert_eq!(fixture.put("b", b"1", 0).effect, None);
     let view = fixture.machine.publish();
     assert!(!view.has_exceeded_quota && view.size_bytes > 100_000);
     assert_eq!(
-        fixture.put("c", &[0; 95_000], 0).result,
-        Err(ApplyError::NoSpace)
+        fixture.put("c", &[0; 95_000], 0).effect,
+        Some(Effect::QuotaExceeded)
     );
 }
 
@@ -185,7 +185,7 @@ fn the_quota_counts_puts_at_any_depth_of_a_transaction() {
     };
     let txn = nested(op(Request::RequestTxn(nested(put))));
     let applied = fixture.apply(Command::Txn(txn));
-    assert_eq!(applied.result, Err(ApplyError::NoSpace));
+    assert_eq!(applied.effect, Some(Effect::QuotaExceeded));
 }
 
 #[test]
