@@ -107,6 +107,76 @@ fn a_revoked_certificate_is_rejected_on_every_port() {
     }
 }
 
+#[test]
+fn removing_a_ca_closes_its_connections_on_both_ports() {
+    let [old, new] = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
+    let (old, new) = (old.path(), new.path());
+    write_certificates(old);
+    write_certificates(new);
+    let read_ca = |directory: &Path| fs::read_to_string(directory.join("ca.crt")).expect("file");
+    let (both, only_new) = (read_ca(old) + &read_ca(new), read_ca(new));
+    let trusted = new.join("trusted.crt");
+    fs::write(&trusted, &both).expect("file");
+    // The clients of the old CA must trust the server too.
+    fs::write(old.join("ca.crt"), &both).expect("file");
+    let ports = [free_port(), free_port()];
+    let [client_port, peer_port] = ports;
+    let mut flags = vec![
+        format!("--listen-client-urls=https://127.0.0.1:{client_port}"),
+        format!("--advertise-client-urls=https://127.0.0.1:{client_port}"),
+        format!("--listen-peer-urls=https://127.0.0.1:{peer_port}"),
+        format!("--initial-advertise-peer-urls=https://127.0.0.1:{peer_port}"),
+        format!("--initial-cluster=default=https://127.0.0.1:{peer_port}"),
+        "--peer-skip-client-san-verification".to_owned(),
+    ];
+    for prefix in ["", "peer-"] {
+        flags.extend([
+            format!("--{prefix}cert-file={}", new.join("server.crt").display()),
+            format!("--{prefix}key-file={}", new.join("server.key").display()),
+            format!("--{prefix}trusted-ca-file={}", trusted.display()),
+        ]);
+    }
+    let member = Member::start(&Vec::from_iter(flags.iter().map(String::as_str)));
+    let version = b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let last = b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    let exchanges = async {
+        let mut open = Vec::new();
+        for (directory, is_kept) in [(old, false), (new, true)] {
+            for port in ports {
+                let stream = TcpStream::connect(("127.0.0.1", port))
+                    .await
+                    .expect("connect");
+                let client = client_named(directory, "valid");
+                let stream = client.connect("localhost", stream, "http/1.1").await;
+                let mut stream = stream.expect("handshake");
+                stream.write_all(version).await.expect("send");
+                while stream.read_u8().await.expect("response") != b'}' {}
+                open.push((stream, is_kept));
+            }
+        }
+        fs::write(new.join("next.crt"), &only_new).expect("file");
+        fs::rename(new.join("next.crt"), &trusted).expect("file");
+        etcd_harness::wait_for("closed connections", || {
+            (member
+                .log()
+                .matches("whose CA is no longer trusted")
+                .count()
+                >= 2)
+                .then_some(())
+        });
+        for (mut stream, is_kept) in open {
+            let _ = stream.write_all(last).await;
+            let mut response = Vec::new();
+            let _ = stream.read_to_end(&mut response).await;
+            let response = String::from_utf8_lossy(&response);
+            assert_eq!(response.contains("200 OK"), is_kept, "{response}");
+        }
+    };
+    let bounded = async { tokio::time::timeout(Duration::from_secs(120), exchanges).await };
+    runtime.block_on(bounded).expect("no hang");
+}
+
 /// Browsers add certificates to requests of any page.
 #[test]
 fn a_certificate_names_the_user_of_the_console_and_of_no_other_page() {

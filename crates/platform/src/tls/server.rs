@@ -17,6 +17,7 @@ use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
 use super::certificate::{Certificate, Purpose};
+use super::chain::Trust;
 use super::files::Watched;
 use super::presented::{Presentation, Presented};
 use super::reload::{TlsParts, TlsSources};
@@ -77,6 +78,9 @@ pub struct Server {
     needs_retry: AtomicBool,
     /// The serial numbers of the CRL in use, for open connections.
     revoked: watch::Sender<HashSet<Vec<u8>>>,
+    /// The CAs in use, for open connections. `None` until they change, which spares each connection
+    /// a second verification.
+    changed_trust: watch::Sender<Option<Trust>>,
     presented: Presented,
 }
 
@@ -118,6 +122,7 @@ impl Server {
             environment,
             files,
             revoked: watch::Sender::new(loaded.revoked.clone()),
+            changed_trust: watch::Sender::new(None),
             current: ArcSwap::from_pointee(loaded),
             presented: Presented::default(),
             rejected: Mutex::default(),
@@ -156,6 +161,12 @@ impl Server {
         let parts = self.current.load().parts.clone();
         let (loaded, errors) = Loaded::read(&self.options, &self.environment, parts)?;
         self.revoked.send_replace(loaded.revoked.clone());
+        // Before the swap, so that no client of a new CA is compared with the former ones.
+        if let (Some(before), Some(now)) = (&self.current.load().parts.trust, &loaded.parts.trust)
+            && !before.value.certificates().eq(now.value.certificates())
+        {
+            self.changed_trust.send_replace(Some(now.value.clone()));
+        }
         let former = self.current.swap(Arc::new(loaded));
         if former.certificates != self.current.load().certificates {
             self.publish_expiry(&former.certificates);
@@ -191,30 +202,47 @@ impl Server {
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Resolves when a new CRL lists one of a client's certificates. `None`: there is no CRL, or no
-    /// certificate. The certificate counts as [connected](Self::presentation) while the future
-    /// exists.
+    /// Resolves when a new CRL lists one of a client's certificates, or when their CA is no longer
+    /// trusted. `None`: there is no certificate. The certificate counts as
+    /// [connected](Self::presentation) while the future exists.
     pub fn revocation(
         &self,
         chain: Option<&[CertificateDer<'_>]>,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        self.options.crl_file.as_ref()?;
-        let chain = chain?.iter().flat_map(|der| Certificate::parse(der));
-        let serials: Vec<_> = chain.map(|it| it.serial.to_vec()).collect();
-        let (mut revoked, usage) = (self.revoked.subscribe(), self.options.usage);
-        let connection = self
-            .presented
-            .record(serials.first()?, jiff::Timestamp::now().as_second());
-        Some(async move {
+        let chain: Vec<Vec<u8>> = chain?.iter().map(|der| der.to_vec()).collect();
+        let serials: Vec<_> = parse_all(&chain)
+            .iter()
+            .map(|it| it.serial.to_vec())
+            .collect();
+        let (serial, connected) = (serials.first()?, UnixTime::now());
+        let record = || {
+            self.presented
+                .record(serial, jiff::Timestamp::now().as_second())
+        };
+        let connection = self.options.crl_file.is_some().then(record);
+        let (mut revoked, mut trust) = (self.revoked.subscribe(), self.changed_trust.subscribe());
+        let usage = self.options.usage;
+        // Boxed, so that connections without a certificate need no memory for it.
+        Some(Box::pin(async move {
             let _connection = connection;
             let is_listed = |revoked: &HashSet<_>| serials.iter().any(|it| revoked.contains(it));
-            if revoked.wait_for(is_listed).await.is_ok() {
-                tracing::warn!(
-                    usage,
-                    "closing a connection whose certificate has been revoked"
-                );
+            let is_foreign = |trust: &Option<Trust>| {
+                trust
+                    .as_ref()
+                    .is_some_and(|it| !still_trusts(it, &chain, connected))
+            };
+            let listed = async { revoked.wait_for(is_listed).await.is_ok() };
+            let foreign = async { trust.wait_for(is_foreign).await.is_ok() };
+            tokio::select! {
+                true = listed => {
+                    tracing::warn!(usage, "closing a connection whose certificate has been revoked");
+                }
+                true = foreign => {
+                    tracing::warn!(usage, "closing a connection whose CA is no longer trusted");
+                }
+                else => {}
             }
-        })
+        }))
     }
 
     /// The recent use of a client certificate. Only a listener with a CRL records it.
@@ -393,6 +421,21 @@ impl Loaded {
         config.send_tls13_tickets = 1;
         Ok(config)
     }
+}
+
+fn parse_all(chain: &[Vec<u8>]) -> Vec<Certificate<'_>> {
+    chain
+        .iter()
+        .flat_map(|der| Certificate::parse(der))
+        .collect()
+}
+
+/// Whether the chain of an open connection leads to a trusted CA. The chain may have expired since
+/// the handshake, and a renewed certificate of its CA may not have been valid yet at that time.
+fn still_trusts(trust: &Trust, chain: &[Vec<u8>], connected: UnixTime) -> bool {
+    let chain = parse_all(chain);
+    let is_valid_at = |time| trust.check(&chain, Purpose::Client, time).is_ok();
+    is_valid_at(connected) || is_valid_at(UnixTime::now())
 }
 
 fn fact(file: &std::path::Path, der: &CertificateDer<'_>) -> Option<CertificateFact> {
