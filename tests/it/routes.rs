@@ -761,3 +761,44 @@ fn every_route_admits_only_its_callers_with_passwords_and_separate_listeners() {
         ],
     );
 }
+
+#[test]
+fn a_single_member_with_authentication_serves_no_peer_until_one_is_added() {
+    let member = etcd_harness::Member::start(&["--bcrypt-cost=4"]);
+    let address = &member.peer_endpoint;
+    let is_closed = |route: &str| {
+        let request = format!("{route} HTTP/1.0\r\nContent-Length: 0\r\n\r\n");
+        let (head, body) = crate::http::exchange(address, &request);
+        head[0].contains(" 412 ") && body.contains("has no other member")
+    };
+    let routes = [
+        "POST /raft",
+        "POST /raft/snapshot",
+        "POST /raft/snapshot/native",
+        "POST /leases",
+        "POST /leases/internal",
+        "POST /leases/many",
+        "POST /leases/live",
+        "GET /members/hashkv",
+    ];
+    assert_eq!(routes.map(is_closed), [false; 8]);
+    for line in [
+        "user add root:p",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        member.ctl(line).expect_success();
+    }
+    assert_eq!(routes.map(is_closed), [true; 8]);
+    let open = [
+        "GET /version",
+        "GET /members",
+        "GET /raft/probing",
+        "GET /raft/stream/message/1",
+    ];
+    assert_eq!(open.map(is_closed), [false; 4]);
+    let port = free_port();
+    let add = format!("--user=root:p member add b --learner --peer-urls=http://127.0.0.1:{port}");
+    member.ctl(&add).expect_success();
+    assert_eq!(routes.map(is_closed), [false; 8]);
+}

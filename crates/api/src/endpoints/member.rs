@@ -34,6 +34,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// Members sorted by ID, in the format of `/members`.
     fn members(&self) -> Vec<etcd_core::membership::Member>;
     fn member_id(&self) -> MemberId;
+    /// Whether the cluster consists of this member, and possibly a witness.
+    fn is_only_member(&self) -> bool;
     /// Whether authentication is known to be enabled.
     fn requires_login(&self) -> bool;
     /// Whether authentication is enabled, or may be because this member is still joining.
@@ -146,6 +148,11 @@ impl ServedMember for NodeHandle {
 
     fn member_id(&self) -> MemberId {
         self.identity().member_id
+    }
+
+    fn is_only_member(&self) -> bool {
+        let (view, own) = (self.view(), self.identity().member_id);
+        view.membership.member(own).is_some() && view.membership.members().count() == 1
     }
 
     fn requires_login(&self) -> bool {

@@ -78,6 +78,9 @@ enum Route {
 #[derive(Clone, Copy)]
 enum Callers {
     Anyone,
+    /// Anyone, because etcd's members can prove nothing. But nobody if clients need credentials and
+    /// the cluster has no other member.
+    AnyPeer,
     /// Only members, if clients need credentials or a web page may be calling.
     Members,
     /// Only members and the root role, if authentication is enabled.
@@ -89,20 +92,21 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     // etcd's routes.
     ("/version", (Route::Version, Callers::Anyone)),
     ("/members", (Route::Members, Callers::Anyone)),
-    ("/members/hashkv", (Route::HashKv, Callers::Anyone)),
+    ("/members/hashkv", (Route::HashKv, Callers::AnyPeer)),
     // A caller that is neither root nor a member gets status 403 here, where etcd sends 500.
     ("/members/promote/*", (Route::Promote, Callers::MembersAndRoot)),
     ("/downgrade/enabled", (Route::DowngradeEnabled, Callers::Anyone)),
-    ("/leases", (Route::KeepAlive, Callers::Anyone)),
-    ("/leases/internal", (Route::LeaseLeft, Callers::Anyone)),
-    ("/raft", (Route::Raft, Callers::Anyone)),
+    ("/leases", (Route::KeepAlive, Callers::AnyPeer)),
+    ("/leases/internal", (Route::LeaseLeft, Callers::AnyPeer)),
+    ("/raft", (Route::Raft, Callers::AnyPeer)),
     ("/raft/probing", (Route::Raft, Callers::Anyone)),
-    ("/raft/snapshot", (Route::Raft, Callers::Anyone)),
+    ("/raft/snapshot", (Route::Raft, Callers::AnyPeer)),
+    // Opens only for the IDs of other members, and tells a removed member to stop.
     ("/raft/stream/*", (Route::Raft, Callers::Anyone)),
     // Variants of those.
-    ("/raft/snapshot/native", (Route::Raft, Callers::Anyone)),
-    (Renewals::PATH, (Route::KeepManyAlive, Callers::Anyone)),
-    (LIVE_LEASES_PATH, (Route::KeepLiveAlive, Callers::Anyone)),
+    ("/raft/snapshot/native", (Route::Raft, Callers::AnyPeer)),
+    (Renewals::PATH, (Route::KeepManyAlive, Callers::AnyPeer)),
+    (LIVE_LEASES_PATH, (Route::KeepLiveAlive, Callers::AnyPeer)),
     // Additional routes. Release 0.7.0 takes a member without the first for one of apply level 0.
     ("/members/apply-level", (Route::ApplyLevel, Callers::Anyone)),
     (PROOF_PATH, (Route::Proof, Callers::Anyone)),
@@ -181,6 +185,14 @@ where
     }
     // A listener only asks for certificates that it verifies.
     if remote.common_name.is_none() {
+        if matches!(callers, Callers::AnyPeer)
+            && clients_need_credentials(endpoints)
+            && member.is_only_member()
+        {
+            // With status 403, a member of etcd that is being added would exit as if removed.
+            let text = "this cluster has no other member: run etcdctl member add first";
+            return marked(member, error(StatusCode::PRECONDITION_FAILED, text));
+        }
         let is_suspect = matches!(callers, Callers::Members)
             && may_be_from_page(&request, |host| is_own_host(member, host));
         let authorized = if is_suspect {
@@ -253,7 +265,7 @@ async fn authorize<M: ServedMember>(
             let verified = Box::pin(member.verify_sender(headers)).await;
             verified.map_err(Unauthorized::NeitherRootNorMember)
         }
-        Callers::Anyone | Callers::Members | Callers::MembersAndRoot => Ok(()),
+        Callers::Anyone | Callers::AnyPeer | Callers::Members | Callers::MembersAndRoot => Ok(()),
     }
 }
 

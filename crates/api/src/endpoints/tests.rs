@@ -103,6 +103,10 @@ impl ServedMember for Fake {
         MemberId(10276657743932975437)
     }
 
+    fn is_only_member(&self) -> bool {
+        true
+    }
+
     fn requires_login(&self) -> bool {
         false
     }
