@@ -6,9 +6,9 @@
 //! when a holder starts, the key of the previous one must have been deleted at or before the
 //! revision at which the new one got the lock.
 //!
-//! A holder is killed together with its command, as if its machine had failed: a command that
-//! outlives its `etcdctl` is not protected. Other holders lose the lock while their command runs.
-//! Every process of that command must then be terminated, before it writes to the journal again.
+//! A holder is killed together with its command, as if its machine had failed. Other holders lose
+//! the lock while their command runs. Every process of that command must then be terminated, before
+//! it writes to the journal again.
 
 use std::collections::HashMap;
 use std::os::unix::process::CommandExt;

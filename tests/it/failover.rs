@@ -1,9 +1,10 @@
 //! Failure hints and leader priority, with real processes.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::process::Stdio;
 use std::time::Duration;
 
 use etcd_harness::{Member, wait_for};
@@ -108,6 +109,47 @@ fn etcdctl_renews_a_lease_while_its_output_is_blocked() {
         holder.kill().expect("kill");
         holder.wait().expect("wait");
     }
+}
+
+#[test]
+fn a_killed_etcdctl_lock_leaves_no_process_of_its_command() {
+    let member = Member::start(&[]);
+    let work = "sleep 1; echo ready; sleep 30; echo outlived";
+    for (name, script, expected) in [
+        ("child", r#"sh -c "$WORK"; echo outlived"#, ""),
+        (
+            "asked",
+            r#"sh -c 'trap "echo asked; exit" TERM; sh -c "$WORK" & wait'; echo outlived"#,
+            "asked\n",
+        ),
+        (
+            "deaf-orphan",
+            r#"(trap '' TERM; setsid sh -c "$WORK" &); sleep 30"#,
+            "",
+        ),
+        (
+            "handler",
+            r#"trap 'sleep 1 && echo cleaned; exit' TERM; sh -c "$WORK" & wait"#,
+            "cleaned\n",
+        ),
+    ] {
+        let mut holder = member.etcdctl();
+        holder.args(["lock", name, "--", "sh", "-c", script]);
+        holder.env("WORK", work).stdout(Stdio::piped());
+        let mut holder = holder.spawn().expect("etcdctl");
+        let mut output = holder.stdout.take().expect("a pipe");
+        output.read_exact(&mut [0; "ready\n".len()]).expect("start");
+        holder.kill().expect("kill");
+        holder.wait().expect("wait");
+        // The output ends with the last process.
+        let mut rest = String::new();
+        output.read_to_string(&mut rest).expect("output");
+        assert_eq!(rest, expected, "{name}");
+    }
+    // A command that ends by itself may leave processes behind.
+    let mut holder = member.etcdctl();
+    holder.args(["lock", "ends", "--", "sh", "-c", "(sleep 1; echo kept) &"]);
+    assert_eq!(holder.output().expect("etcdctl").stdout, b"kept\n");
 }
 
 /// Support tools count these lines of etcd.

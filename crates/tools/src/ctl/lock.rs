@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::child;
+use super::lock_guard::{self, KEY_VARIABLE, LockGuard};
 use super::process_tree::ProcessTree;
 use crate::global::GlobalFlags;
 use crate::signals;
@@ -35,6 +36,9 @@ and the exit status is 5. Otherwise the exit status is that of the command.",
 };
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    if invocation.argv.first().map(Vec::as_slice) == Some(lock_guard::NAME.as_bytes()) {
+        return lock_guard::run().await;
+    }
     let needed = "lock takes a lock name argument and an optional command to execute";
     invocation.takes(1.., needed)?;
     let (client, display) = invocation.connect().await?;
@@ -66,22 +70,25 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 /// Runs a command for as long as the lock, which was acquired at `revision`, is held.
 async fn run_command(lock: &Candidate<'_>, revision: i64, command: &[Arg]) -> Result<(), Failure> {
     let environment = [
-        ("ETCD_LOCK_KEY", lock.key().to_vec()),
+        (KEY_VARIABLE, lock.key().to_vec()),
         ("ETCD_LOCK_REV", revision.to_string().into_bytes()),
     ];
     let environment = environment.into_iter();
     let unset = environment.filter(|(name, _)| std::env::var_os(name).is_none());
     let lost = |what: &str| Failure::new(code::INTERRUPTED, format!("the lock was lost{what}"));
     let running = async {
+        // The guard starts first, so that it is no part of the tree.
+        let mut guard = LockGuard::start(lock.key());
         // This is the main thread. Without this process, the lease runs out.
         let mut tree = ProcessTree::start(|| child::spawn(command, unset, end_with_this_thread))?;
+        guard.set_command(tree.command_id());
         tokio::select! {
             status = tree.wait() => child::outcome(status?).map(|()| None),
-            () = lock.lost(revision) => Ok(Some(tree)),
+            () = lock.lost(revision) => Ok(Some((tree, guard))),
         }
     };
-    let tree = match running.await {
-        Ok(Some(tree)) => tree,
+    let (tree, _guard) = match running.await {
+        Ok(Some(both)) => both,
         ran => {
             let was_held = lock.resign().await;
             ran?;

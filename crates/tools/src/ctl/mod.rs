@@ -27,6 +27,7 @@ mod history;
 mod key_file;
 mod lease;
 mod lock;
+mod lock_guard;
 mod member;
 mod member_address;
 mod member_change;

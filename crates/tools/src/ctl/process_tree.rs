@@ -92,7 +92,7 @@ impl ProcessTree {
         }
     }
 
-    fn command_id(&self) -> Option<Pid> {
+    pub(super) fn command_id(&self) -> Option<Pid> {
         Some(Pid::from_raw(self.command.id()?.try_into().ok()?))
     }
 
@@ -104,15 +104,54 @@ impl ProcessTree {
             return Vec::from_iter(self.command_id());
         }
         let own = children(&all, Pid::this()).filter(|it| !self.inherited.contains(&it.id));
-        let mut found = Vec::from_iter(own);
-        let mut next = 0;
-        while let Some(parent) = found.get(next).map(|it| it.id) {
-            found.extend(children(&all, parent));
-            next += 1;
-        }
-        found.retain(|it| !it.has_ended);
-        found.into_iter().map(|it| it.id).collect()
+        running_with_descendants(&all, own.collect())
     }
+}
+
+/// Terminates a tree whose root has died: the processes that have `variable` (`NAME=value`) in
+/// their environment, and their descendants.
+///
+/// The kernel has sent `command` SIGTERM. The others get it once the command has ended, so that
+/// the processes that its handler starts can clean up.
+pub(super) async fn terminate_marked(variable: &[u8], command: Option<Pid>) {
+    let began = Instant::now();
+    let mut left: Vec<Pid> = Vec::new();
+    let mut has_sent_sigterm = false;
+    // One listing can miss a process, whose environment is empty during an `exec`.
+    let mut empty_listings = 0;
+    while empty_listings < 2 && began.elapsed() < 2 * GRACE_PERIOD {
+        let all = processes();
+        let marked = all
+            .iter()
+            .filter(|it| left.contains(&it.id) || it.has_variable(variable));
+        left = running_with_descendants(&all, marked.collect());
+        let signal = |signal: Signal| {
+            for id in &left {
+                let _ = kill(*id, signal);
+            }
+        };
+        if left.is_empty() {
+            empty_listings += 1;
+        } else if began.elapsed() >= GRACE_PERIOD {
+            signal(Signal::SIGKILL);
+        } else if !has_sent_sigterm && command.is_none_or(|id| !left.contains(&id)) {
+            has_sent_sigterm = true;
+            signal(Signal::SIGTERM);
+            signal(Signal::SIGCONT);
+        }
+        sleep(LIST_INTERVAL).await;
+    }
+}
+
+fn running_with_descendants<'a>(all: &'a [Process], mut found: Vec<&'a Process>) -> Vec<Pid> {
+    let mut next = 0;
+    while let Some(parent) = found.get(next).map(|it| it.id) {
+        let new = Vec::from_iter(children(all, parent).filter(|it| !found.contains(it)));
+        found.extend(new);
+        next += 1;
+    }
+    found.retain(|it| !it.has_ended);
+    found.into_iter().map(|it| it.id).collect()
 }
 
 #[derive(Debug, PartialEq)]
@@ -135,6 +174,13 @@ impl Process {
             // The state is that of the main thread.
             has_ended: state == "Z" && matches!(threads, "0" | "1"),
         })
+    }
+
+    fn has_variable(&self, variable: &[u8]) -> bool {
+        let environment = std::fs::read(format!("/proc/{}/environ", self.id)).unwrap_or_default();
+        environment
+            .split(|byte| *byte == 0)
+            .any(|it| it == variable)
     }
 }
 

@@ -1,0 +1,70 @@
+//! A process that ends what the command of `lock` has started, if `etcdctl` is killed.
+//!
+//! The guard is the command's sibling, so the command's parent, terminal and exit status do not
+//! depend on it. It reads the lock's key, a zero byte and the command's ID from a pipe. `etcdctl`
+//! kills the guard before it closes that pipe, so the end of the input means that `etcdctl` died.
+
+use std::io::{Read, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+
+use etcd_cli::exit::Failure;
+use nix::unistd::Pid;
+
+use super::process_tree::terminate_marked;
+
+/// The program name under which `lock` acts as the guard. `killall etcdctl` does not match it.
+pub(super) const NAME: &str = "lock-guard";
+/// Marks the command's processes: they inherit it, and the key contains the ID of the lease.
+pub(super) const KEY_VARIABLE: &str = "ETCD_LOCK_KEY";
+
+/// `None` if the guard cannot start, as without `/proc`, where it would find no process either.
+pub(super) struct LockGuard(Option<Child>);
+
+impl LockGuard {
+    pub(super) fn start(key: &[u8]) -> Self {
+        let mut command = Command::new("/proc/self/exe");
+        // Its own group keeps the terminal's signals away.
+        command.arg0(NAME).arg("lock").process_group(0);
+        command.stdin(Stdio::piped());
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        let mut guard = Self(command.spawn().ok());
+        guard.send(key);
+        guard.send(b"\0");
+        guard
+    }
+
+    pub(super) fn set_command(&mut self, id: Option<Pid>) {
+        self.send(id.map(|id| id.to_string()).unwrap_or_default().as_bytes());
+    }
+
+    fn send(&mut self, bytes: &[u8]) {
+        if let Some(pipe) = self.0.as_mut().and_then(|child| child.stdin.as_mut()) {
+            let _ = pipe.write_all(bytes);
+        }
+    }
+}
+
+impl Drop for LockGuard {
+    fn drop(&mut self) {
+        // A guard that has ended may have been reaped with the orphans, which frees its ID.
+        if let Some(child) = &mut self.0
+            && matches!(child.try_wait(), Ok(None))
+            && child.kill().is_ok()
+        {
+            let _ = child.wait();
+        }
+    }
+}
+
+/// The guard's side.
+pub(super) async fn run() -> Result<(), Failure> {
+    let mut input = Vec::new();
+    std::io::stdin().read_to_end(&mut input)?;
+    if let Some(end) = input.iter().position(|byte| *byte == 0) {
+        let variable = [KEY_VARIABLE.as_bytes(), b"=", &input[..end]].concat();
+        let command = String::from_utf8_lossy(&input[end + 1..]).parse().ok();
+        terminate_marked(&variable, command.map(Pid::from_raw)).await;
+    }
+    Ok(())
+}
