@@ -47,6 +47,26 @@ fn a_standby_leaves_a_place_for_replacements() {
 }
 
 #[test]
+fn a_restore_without_data_makes_no_standby_a_voter() {
+    let (a, b, _) = sites("");
+    put(&a, "saved", &b);
+    let snapshot = a.path("snapshot.db").display().to_string();
+    a.etcdctl(&format!("snapshot save {snapshot}"));
+    [&a, &b].into_iter().for_each(Host::power_off);
+    let restore = format!("cluster restore {snapshot}");
+    a.etcd(&format!("{restore} --dry-run"));
+
+    fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
+    let voter = format!("a=https://127.0.0.1:{}", a.peer_port);
+    a.rejects(&restore, "list only the voters with --initial-cluster");
+    a.rejects(&format!("{restore} --dry-run"), &voter);
+    a.etcd(&format!("{restore} --alone --dry-run"));
+    a.etcd(&format!("{restore} --initial-cluster {voter}"));
+    assert_eq!(voters(&a), "a");
+    assert_eq!(a.etcdctl("get /k --print-value-only"), "saved\n");
+}
+
+#[test]
 fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_undone() {
     let (a, b, join) = sites("");
     put(&a, "production", &b);

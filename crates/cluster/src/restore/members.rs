@@ -20,8 +20,12 @@ pub(crate) fn members_of(cluster: &str) -> Outcome<Vec<ClusterMember>> {
 }
 
 /// The current members: from the data if it is readable, otherwise from the PKI, otherwise from the
-/// settings.
-pub(crate) async fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> {
+/// settings. `is_alone`: only this host's member is restored, so the others' roles do not matter.
+pub(crate) async fn current_members(
+    host: &Host,
+    config: &Config,
+    is_alone: bool,
+) -> Outcome<Vec<ClusterMember>> {
     let mut stored = data::stored(config).unwrap_or_else(|error| {
         host.report.note(format!(
             "the members are taken from the configuration: {error}"
@@ -65,14 +69,33 @@ pub(crate) async fn current_members(host: &Host, config: &Config) -> Outcome<Vec
         });
         return Ok(members.collect());
     }
-    if let Some(state) = host.store.load()? {
-        let hosts = state
-            .registry
-            .current_hosts()
-            .map(|(_, it)| format!("{}={}", it.name, peer_url(it)));
-        return members_of(&hosts.collect::<Vec<_>>().join(","));
+    let (cluster, may_list_learners) = match host.store.load()? {
+        Some(state) => {
+            let hosts = state
+                .registry
+                .current_hosts()
+                .map(|(_, it)| format!("{}={}", it.name, peer_url(it)));
+            (hosts.collect::<Vec<_>>().join(","), true)
+        }
+        // The founders of a cluster are all voters.
+        None => (
+            config.cluster.initial_cluster.clone(),
+            config.cluster.join_existing,
+        ),
+    };
+    let members = members_of(&cluster)?;
+    // A standby needs a raised limit. The backup cannot tell the roles either: since its time,
+    // hosts may have joined, been promoted, or returned as standbys.
+    if may_list_learners && config.learners_max() > 1 && members.len() > 1 && !is_alone {
+        return Err(format!(
+            "without its data, this host cannot tell voters from standbys and read replicas, which \
+             ETCD_MAX_LEARNERS={} allows. Begin the restore on a voter that has its data, or list \
+             only the voters with --initial-cluster NAME=URL,… This host knows {cluster}",
+            config.learners_max()
+        )
+        .into());
     }
-    members_of(&config.cluster.initial_cluster)
+    Ok(members)
 }
 
 pub(crate) fn own_member(config: &Config, progress: &Progress) -> Outcome<ClusterMember> {

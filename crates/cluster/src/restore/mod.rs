@@ -224,7 +224,7 @@ async fn plan_new(
     }
     let mut members = match options.initial_cluster.as_ref().or(vacated) {
         Some(cluster) => members_of(cluster)?,
-        None => current_members(host, config).await?,
+        None => current_members(host, config, options.alone).await?,
     };
     members.sort_by(|one, other| one.name.cmp(&other.name));
     // The first member already runs on the restored data when the others follow.
