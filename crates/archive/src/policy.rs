@@ -11,7 +11,8 @@ use super::name::{Name, TimelineId};
 use super::retention_record::{Retention, RetentionRecord, plain_name, short_hash};
 use super::storage::{Storage, StorageError};
 
-/// The owner of the retention that an archive had before it had records.
+/// The owner of the retention that an archive had before it had records. Operators see this owner
+/// in `etcdutl backup retention`, and shorten its record like any other.
 pub(super) const INHERITED: &str = "earlier.release";
 
 /// The retention that an archiver is configured with. `None`: the operator has not set it.

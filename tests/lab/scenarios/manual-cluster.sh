@@ -83,6 +83,24 @@ scenario_members() {
     assert_eq "$(etcdctl_on 1 'get a --print-value-only')" 1 "a after the loss of the quorum"
 }
 
+# "Recovery without etcd cluster" in docs/reference/cluster.md. tests/it/forcing.rs covers --force-new-cluster.
+scenario_recovery_by_hand() {
+    start_cluster
+    etcdctl_on 1 'put a 1' >/dev/null
+    halt m3
+    sh_in m2 'systemctl stop etcd.socket etcd'
+    sh_in m1 'systemctl stop etcd.socket etcd'
+    follow_steps m1 "recovery by hand"
+    quietly m1 'systemctl start etcd' 180
+    assert_eq "$(etcdctl_on 1 'get a --print-value-only')" 1 "a after the recovery"
+    assert_eq "$(etcdctl_on 1 'get a -w fields' | sed -n 's/^"Revision" : //p')" 2000000000 "the revision after the recovery"
+
+    sh_in m2 'mv -T /var/lib/etcd/member /var/lib/etcd/member.before-restore'
+    add_member 2 "add n2 --promote"
+    until_in m2 "$as_client etcdctl --endpoints=https://127.0.0.1:2379 get a" 60 || fail "n2 has not joined"
+    assert_eq "$(etcdctl_on 2 'get a --print-value-only')" 1 "a on the other survivor"
+}
+
 # Bootstraps three machines with DNS, then with a discovery service.
 scenario_discovery() {
     require_program dnsmasq

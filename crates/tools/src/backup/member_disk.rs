@@ -13,7 +13,7 @@ use etcd_config::{ServiceConfig, host_root};
 const SAME_POOL_BYTES_MAX: u64 = 16 << 20;
 
 /// The directories of the data and the WAL, or the closest that this user can see. `None`: they are
-/// unknown.
+/// unknown, so every file system keeps the headroom.
 static DIRECTORIES: LazyLock<Option<[PathBuf; 2]>> = LazyLock::new(|| {
     // An upstream member's data may be anywhere, whatever etcd.service says.
     if variable(WAL_VARIABLE, &[]).is_some() {

@@ -317,6 +317,8 @@ impl Directories {
         let data = clean(Path::new(&data_text));
         let member = data.join("member");
         let is_unfinished = is_unfinished(&member);
+        // A data directory may hold directories, such as `lost+found`, or the remains of an
+        // interrupted restore.
         if !is_unfinished && holds_file(&data, None) {
             return Err(not_empty(&data_text).into());
         }
