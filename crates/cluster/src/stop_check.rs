@@ -87,8 +87,8 @@ pub(crate) async fn await_turn(host: &Host) -> Outcome {
     Ok(())
 }
 
-/// The error if the check cannot read the member's settings or data. The packages then restart the
-/// member anyway.
+/// The error if the check cannot read the member's settings or data. The packages then leave the
+/// member running.
 fn unknown(error: impl std::fmt::Display) -> String {
     format!("cannot tell whether the cluster needs this member: {error}")
 }

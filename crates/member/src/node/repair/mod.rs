@@ -1,4 +1,5 @@
-//! Finds disk corruption and repairs it from other members (ADR 43).
+//! Finds disk corruption and repairs it from other members (ADR 43). Only a checksum error, a
+//! format error, or a repeated `EIO` on one block counts as corruption.
 //!
 //! - While the member runs (`online`): corrupt values are fetched (`values`), and corrupt log
 //!   segments are retired. `scrub` finds both.
