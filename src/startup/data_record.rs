@@ -22,7 +22,7 @@ use etcd_base::types::{BoxError, ClusterId, MemberId, RestoreId};
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::{Config, host_root};
 use etcd_datadir::migration::{StoredMember, may_have_keys, summarize};
-use etcd_member::node::NodeHandle;
+use etcd_member::node::{NodeHandle, RepairRequest};
 use etcd_pki::files::{self, FileAccess};
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_storage::{store, wal};
@@ -223,7 +223,15 @@ impl DataRecord {
     fn is_succeeded_by(&self, own: &Place, index: u64, config: &Config) -> bool {
         match own.read(config) {
             // It gets the keys from its cluster, or fails.
-            Ok(None) => config.cluster.join_existing && Expected::of(config).may_name_others(),
+            Ok(None) => {
+                config.cluster.join_existing && Expected::of(config).may_name_others()
+                    || matches!(
+                        RepairRequest::load(&RealDisk, &own.member_dir()),
+                        Ok(Some(
+                            RepairRequest::Manual { replace: true } | RepairRequest::Replacement(_)
+                        ))
+                    )
+            }
             Ok(Some((owner, stored))) => {
                 let (last_index, last_term) = stored.last_entry;
                 // The entries of a restore have the first term.

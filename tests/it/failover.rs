@@ -127,6 +127,12 @@ fn a_killed_etcdctl_lock_leaves_no_process_of_its_command() {
             r#"(trap '' TERM; setsid sh -c "$WORK" &); sleep 30"#,
             "",
         ),
+        ("unmarked", r#"env -i sh -c "$WORK"; echo outlived"#, ""),
+        (
+            "deferred-handler",
+            r#"trap 'echo cleaned; exit' TERM; sh -c "$WORK""#,
+            "cleaned\n",
+        ),
         (
             "handler",
             r#"trap 'sleep 1 && echo cleaned; exit' TERM; sh -c "$WORK" & wait"#,

@@ -1,6 +1,7 @@
 //! A cluster restored from a snapshot, and members whose data is not the cluster's.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -269,7 +270,8 @@ fn a_rescue_does_not_take_a_separate_wal_for_a_lost_one() {
     fs::rename(format!("{data}/member/wal"), format!("{data}/separate")).unwrap();
     fs::create_dir(format!("{data}/empty")).unwrap();
     let rescue = format!("save {data}/saved --data-dir={data} --omit-damaged");
-    for flag in ["", &format!("--wal-dir={data}/mistyped")] {
+    let wrong = ["mistyped", "member"].map(|it| format!("--wal-dir={data}/{it}"));
+    for flag in ["", &wrong[0], &wrong[1]] {
         let (is_saved, text) = snapshot_command(&format!("{rescue} {flag}"));
         assert!(!is_saved && text.contains("there is no WAL in"), "{text}");
     }
@@ -294,6 +296,8 @@ fn an_hourly_snapshot_with_later_ones_is_restored_only_with_a_choice_of_the_revi
     save_snapshot(&file);
     let attempt =
         |rest: &str| snapshot_command(&format!("restore {file} --data-dir={root}/{rest}"));
+    // That of a cluster from before a rebuild.
+    fs::write(format!("{root}/etcd-20261201T100000Z-rev500-kept.db"), "").unwrap();
     assert!(attempt("latest").0);
     fs::write(format!("{root}/etcd-20261223T110000Z-rev90.db"), "").unwrap();
     let (is_restored, text) = attempt("data");
@@ -316,4 +320,13 @@ fn a_second_restore_does_not_repeat_the_revisions_of_the_data_that_it_replaces()
         assert!(!is_restored && text.contains(advice), "{text}");
         assert!(second(advice).0);
     }
+    // The database of a running member cannot be opened in the usual way.
+    let data = PathBuf::from(format!("{root}/native"));
+    let program = Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let mut member = Member::on_data(program, "default", &data, &[]);
+    member.wait_ready();
+    let (is_restored, text) = snapshot_command(&format!(
+        "restore {root}/saved --data-dir={root}/native/again --bump-revision=auto"
+    ));
+    assert!(!is_restored && text.contains("has reached"), "{text}");
 }

@@ -143,4 +143,13 @@ fn deleted_data_gives_an_empty_member_but_a_formatted_volume_does_not() {
         member.stderr().contains("formatted or replaced")
     });
     assert!(!data.join("member").exists());
+    drop(member);
+
+    // This is what `etcd cluster repair --replace` leaves on a new disk.
+    fs::create_dir(data.join("member")).unwrap();
+    let request = r#"{"manual":{"replace":true}}"#;
+    fs::write(data.join("member/repair-request.json"), request).unwrap();
+    let member = start();
+    etcd_harness::until("the repair", || member.stderr().contains("repair"));
+    assert!(!member.stderr().contains("formatted or replaced"));
 }

@@ -78,6 +78,20 @@ fn the_password_ends_with_the_last_certificate_of_an_application() {
     );
     host.systemctl("start --no-block etcd.service");
     host.wait_ready();
+    host.etcd("cert issue db --for json");
+    assert!(!works(&leaked) && works(&password()));
+
+    let leaked = password();
+    host.etcd("cert revoke db");
+    // As a restore does.
+    let mut change = host.command(
+        env!("CARGO_BIN_EXE_etcdctl"),
+        "user passwd db --interactive=false",
+    );
+    let input = host.path("leaked");
+    fs::write(&input, &leaked).unwrap();
+    change.stdin(fs::File::open(input).unwrap());
+    assert!(change.output().unwrap().status.success() && works(&leaked));
     host.etcd("cert revoke db");
     assert!(!works(&leaked));
     host.etcdctl("user delete db");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use serde_json::json;
 
-use super::password::{confirm_reset, replacement, share, verify};
+use super::password::{confirm_reset, has_leaked, replacement, revoke, share, verify};
 use super::permissions;
 use crate::api::{Api, deadline};
 use crate::arguments::{ClientKind, Issue};
@@ -104,6 +104,9 @@ pub(crate) async fn run(host: &Host, options: Issue) -> Outcome {
     let serves_plaintext = client_urls.any(|url| url.starts_with("http://"));
     if !is_auth_enabled && !serves_plaintext && !options.prefix.is_empty() && !options.record {
         return Err("authentication is disabled, so this client could read and write all keys: enable it with etcd cluster init, or omit --prefix (for a new user, pass --admin)".into());
+    }
+    if *kind == ClientKind::Json && has_leaked(&state, name) {
+        Box::pin(revoke(host, &state, name)).await?;
     }
     grant(host, &api, &output, &options).await?;
     let is_usable = |(_, leaf): &(Pair, Leaf)| !options.renew && !leaf.is_due(now());

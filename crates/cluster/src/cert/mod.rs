@@ -4,7 +4,7 @@ pub(crate) mod agent;
 pub(crate) mod certificates;
 pub(crate) mod enrollment;
 pub(crate) mod issue;
-mod password;
+pub(crate) mod password;
 pub(crate) mod permissions;
 mod restart;
 pub(crate) mod rotate;

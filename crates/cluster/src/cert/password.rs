@@ -62,18 +62,37 @@ pub(super) fn replacement<'a>(state: &'a PkiState, name: &str) -> Option<&'a str
     state.password(name).filter(|it| it.ends_with(&mark))
 }
 
+/// Whether an application has a revoked certificate, and no valid one that needs its password.
+pub(super) fn has_leaked(state: &PkiState, name: &str) -> bool {
+    let is_valid = |it: &Issued| state.registry.accepts(it) && it.not_after >= now();
+    certificates(state, name).any(|(_, it)| it.revoked)
+        && !certificates(state, name).any(|(_, it)| is_valid(it))
+}
+
+/// Replaces the leaked passwords again that a restore has brought back.
+pub(crate) async fn revoke_all(host: &Host, state: &PkiState) -> Outcome {
+    let names = BTreeSet::from_iter(state.registry.certificates.values().map(|it| &it.name));
+    for name in names.into_iter().filter(|it| has_leaked(state, it)) {
+        revoke(host, state, name).await?;
+    }
+    Ok(())
+}
+
 /// Replaces the password that has leaked with a revoked certificate, because it works with any
 /// other application's certificate. The password stays while a valid certificate needs it.
 pub(super) async fn revoke(host: &Host, state: &PkiState, name: &str) -> Outcome {
-    let is_valid = |it: &Issued| state.registry.accepts(it) && it.not_after >= now();
-    if certificates(state, name).any(|(_, it)| is_valid(it)) {
+    if !has_leaked(state, name) {
         return Ok(host.report.note(format!(
             "{name} has another valid certificate, so its password is kept, and works with any certificate. If it has leaked, run \
              etcd cert issue {} --for json --reset-password",
             shell_word(name)
         )));
     }
-    if replacement(state, name).is_some() {
+    // A restore or an interruption can leave the members with the leaked password.
+    let api = Api::new(host, state);
+    if let Some(password) = replacement(state, name)
+        && verify(&api, name, password).await? != Some(false)
+    {
         return Ok(());
     }
     let replace = async {
@@ -83,7 +102,6 @@ pub(super) async fn revoke(host: &Host, state: &PkiState, name: &str) -> Outcome
             password: password.clone(),
             ..Default::default()
         };
-        let api = Api::new(host, state);
         api.call("for a quorum", async |client| {
             let changed = client.user_change_password(request.clone(), deadline());
             unless(USER_NOT_FOUND, changed.await).map(drop)

@@ -520,6 +520,7 @@ async fn check_restored_rules(host: &Host, config: &Config) -> Outcome {
         .filter(|it| host.is_configured(config) && it.own().is_ok())
     {
         host.keep_encryption_required().await?;
+        Box::pin(crate::cert::password::revoke_all(host, &state)).await?;
         if !Api::new(host, &state).is_auth_enabled().await? {
             host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
         }

@@ -10,7 +10,6 @@ use crate::signals;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Arg, Command, Flag, Invocation};
 use etcd_client::{Candidate, Session};
-use etcd_platform::process::end_with_this_thread;
 
 /// Timeout for releasing a lost lock, in case its lease has survived.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,7 +79,7 @@ async fn run_command(lock: &Candidate<'_>, revision: i64, command: &[Arg]) -> Re
         // The guard starts first, so that it is no part of the tree.
         let mut guard = LockGuard::start(lock.key());
         // This is the main thread. Without this process, the lease runs out.
-        let mut tree = ProcessTree::start(|| child::spawn(command, unset, end_with_this_thread))?;
+        let mut tree = ProcessTree::start(|| child::spawn(command, unset, |it| guard.prepare(it)))?;
         guard.set_command(tree.command_id());
         tokio::select! {
             status = tree.wait() => child::outcome(status?).map(|()| None),

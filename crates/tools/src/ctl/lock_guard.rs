@@ -1,4 +1,4 @@
-//! A process that ends what the command of `lock` has started, if `etcdctl` is killed.
+//! A process that ends the command of `lock` and what that has started, if `etcdctl` is killed.
 //!
 //! The guard is the command's sibling, so the command's parent, terminal and exit status do not
 //! depend on it. It reads the lock's key, a zero byte and the command's ID from a pipe. `etcdctl`
@@ -9,9 +9,10 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use etcd_cli::exit::Failure;
+use etcd_platform::process::end_with_this_thread;
 use nix::unistd::Pid;
 
-use super::process_tree::terminate_marked;
+use super::process_tree::terminate_abandoned;
 
 /// The program name under which `lock` acts as the guard. `killall etcdctl` does not match it.
 pub(super) const NAME: &str = "lock-guard";
@@ -32,6 +33,14 @@ impl LockGuard {
         guard.send(key);
         guard.send(b"\0");
         guard
+    }
+
+    /// Without a guard, the kernel ends at least the command. With one, it must not: the guard
+    /// finds the other processes below the command.
+    pub(super) fn prepare(&self, command: &mut Command) {
+        if self.0.is_none() {
+            end_with_this_thread(command);
+        }
     }
 
     pub(super) fn set_command(&mut self, id: Option<Pid>) {
@@ -64,7 +73,7 @@ pub(super) async fn run() -> Result<(), Failure> {
     if let Some(end) = input.iter().position(|byte| *byte == 0) {
         let variable = [KEY_VARIABLE.as_bytes(), b"=", &input[..end]].concat();
         let command = String::from_utf8_lossy(&input[end + 1..]).parse().ok();
-        terminate_marked(&variable, command.map(Pid::from_raw)).await;
+        terminate_abandoned(command.map(Pid::from_raw), &variable).await;
     }
     Ok(())
 }

@@ -70,26 +70,7 @@ impl ProcessTree {
 
     /// Returns the processes that are left, such as those of another user.
     pub(super) async fn terminate(mut self) -> Vec<Pid> {
-        // Only once, so that the processes that a handler starts can clean up.
-        self.signal(Signal::SIGTERM);
-        self.signal(Signal::SIGCONT);
-        let began = Instant::now();
-        loop {
-            sleep(LIST_INTERVAL).await;
-            let left = self.running();
-            if left.is_empty() || began.elapsed() >= 2 * GRACE_PERIOD {
-                return left;
-            }
-            if began.elapsed() >= GRACE_PERIOD {
-                self.signal(Signal::SIGKILL);
-            }
-        }
-    }
-
-    fn signal(&mut self, signal: Signal) {
-        for id in self.running() {
-            let _ = kill(id, signal);
-        }
+        terminate(|| self.running()).await
     }
 
     pub(super) fn command_id(&self) -> Option<Pid> {
@@ -108,38 +89,40 @@ impl ProcessTree {
     }
 }
 
-/// Terminates a tree whose root has died: the processes that have `variable` (`NAME=value`) in
-/// their environment, and their descendants.
-///
-/// The kernel has sent `command` SIGTERM. The others get it once the command has ended, so that
-/// the processes that its handler starts can clean up.
-pub(super) async fn terminate_marked(variable: &[u8], command: Option<Pid>) {
-    let began = Instant::now();
-    let mut left: Vec<Pid> = Vec::new();
-    let mut has_sent_sigterm = false;
-    // One listing can miss a process, whose environment is empty during an `exec`.
-    let mut empty_listings = 0;
-    while empty_listings < 2 && began.elapsed() < 2 * GRACE_PERIOD {
+/// Terminates the tree of another process, which has died. Its orphans are recognized by `variable`
+/// (`NAME=value`) in their environment.
+pub(super) async fn terminate_abandoned(command: Option<Pid>, variable: &[u8]) {
+    let mut known = Vec::from_iter(command);
+    terminate(|| {
         let all = processes();
-        let marked = all
-            .iter()
-            .filter(|it| left.contains(&it.id) || it.has_variable(variable));
-        left = running_with_descendants(&all, marked.collect());
-        let signal = |signal: Signal| {
-            for id in &left {
-                let _ = kill(*id, signal);
-            }
-        };
-        if left.is_empty() {
-            empty_listings += 1;
-        } else if began.elapsed() >= GRACE_PERIOD {
-            signal(Signal::SIGKILL);
-        } else if !has_sent_sigterm && command.is_none_or(|id| !left.contains(&id)) {
-            has_sent_sigterm = true;
-            signal(Signal::SIGTERM);
-            signal(Signal::SIGCONT);
+        let belongs = |it: &&Process| known.contains(&it.id) || it.has_variable(variable);
+        known = running_with_descendants(&all, all.iter().filter(belongs).collect());
+        known.clone()
+    })
+    .await;
+}
+
+/// Returns the processes that are left.
+async fn terminate(mut running: impl FnMut() -> Vec<Pid>) -> Vec<Pid> {
+    let signal = |ids: &[Pid], signal: Signal| {
+        for id in ids {
+            let _ = kill(*id, signal);
         }
+    };
+    // Only once, so that the processes that a handler starts can clean up.
+    let first = running();
+    signal(&first, Signal::SIGTERM);
+    signal(&first, Signal::SIGCONT);
+    let began = Instant::now();
+    loop {
         sleep(LIST_INTERVAL).await;
+        let left = running();
+        if left.is_empty() || began.elapsed() >= 2 * GRACE_PERIOD {
+            return left;
+        }
+        if began.elapsed() >= GRACE_PERIOD {
+            signal(&left, Signal::SIGKILL);
+        }
     }
 }
 

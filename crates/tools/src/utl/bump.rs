@@ -3,6 +3,7 @@
 //! cluster reaches that revision again.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use etcd_archive::{Catalog, TimelineId, last_revision};
 use etcd_base::disk::RealDisk;
@@ -12,7 +13,7 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 use etcd_platform::logging::{Line, log};
 use etcd_storage::bbolt::File;
-use etcd_storage::store::{self, Store};
+use etcd_storage::store::{self, Rescue, Store};
 
 /// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen
 /// changes that were never archived. Members therefore get the same revision even if the archive
@@ -95,23 +96,26 @@ impl KnownRevisions {
 
     /// The revisions in the names of the hourly snapshots next to a snapshot file.
     pub(super) fn beside(snapshot: &Path) -> Self {
-        let revision = |path: &Path| {
+        let time_and_revision = |path: &Path| {
             let name = path.file_name()?.to_str()?.strip_prefix("etcd-")?;
             let name = name.strip_suffix(".age").unwrap_or(name);
-            let (_, rest) = name.strip_suffix(".db")?.split_once("Z-rev")?;
-            rest.split('-').next()?.parse::<i64>().ok()
+            let (time, rest) = name.strip_suffix(".db")?.split_once("Z-rev")?;
+            Some((
+                time.to_owned(),
+                rest.split('-').next()?.parse::<i64>().ok()?,
+            ))
         };
         let path = std::path::absolute(snapshot).unwrap_or_default();
-        let directory = path.parent().filter(|_| revision(&path).is_some());
+        let own = time_and_revision(&path);
+        let directory = path.parent().filter(|_| own.is_some());
         let files = directory.and_then(|directory| directory.read_dir().ok());
         let files = files.into_iter().flatten().flatten();
-        let highest = files
-            .filter_map(|file| revision(&file.path()))
-            .max()
-            .unwrap_or(0);
+        let all = Vec::from_iter(files.filter_map(|file| time_and_revision(&file.path())));
+        // An earlier file with a higher revision is from a cluster that has been replaced since.
+        let later = all.iter().filter(|it| Some(*it) >= own.as_ref());
         Self {
-            highest,
-            highest_of_any: highest,
+            highest: later.map(|it| it.1).max().unwrap_or(0),
+            highest_of_any: all.iter().map(|it| it.1).max().unwrap_or(0),
             restores: None,
         }
     }
@@ -232,7 +236,19 @@ impl BumpedRevision {
     /// would make members disagree, because the other hosts may have lost their data.
     pub(super) fn require_above(&self, member_dir: &Path) -> Result<(), BoxError> {
         let reached = if Store::exists(&RealDisk, member_dir) {
-            database_revision(member_dir)
+            // Unlike an ordinary opening, a rescue reads a database that is corrupt or in use.
+            let rescue = Rescue::open(Arc::new(RealDisk), &store::locate(&RealDisk, member_dir));
+            let warn = |error: &_| {
+                log(Line::warn(format!(
+                    "the revision in {} is unknown ({error}): if that member was restored before, set --bump-revision to a \
+                     number that exceeds its revisions",
+                    member_dir.display()
+                )))
+            };
+            rescue
+                .inspect_err(warn)
+                .ok()
+                .map(|it| it.loaded.current_revision())
         } else {
             let upstream = File::open(&RealDisk, &store::database_path(member_dir)).ok();
             upstream.and_then(|file| last_revision(&file).ok().flatten())

@@ -100,7 +100,8 @@ fn save(
     }
     let to = &destination(to)?;
     // A rescue must not take a forgotten or mistyped flag for a lost log.
-    let may_be_lost = is_named && wal_dir.is_dir();
+    let may_be_lost =
+        is_named && is_empty(wal_dir) && !wal::exists(&RealDisk, &member_dir.join("wal"))?;
     if !may_be_lost && !wal::exists(&RealDisk, wal_dir)? {
         return Err(format!(
             "there is no WAL in {}: specify the member's WAL directory with --wal-dir. If the WAL is lost, specify an empty \
@@ -123,6 +124,13 @@ fn save(
         state.frozen.applied_index(),
         state.revision
     ))
+}
+
+/// Whether a directory exists, and has no more than a new file system.
+fn is_empty(directory: &Path) -> bool {
+    let is_own = |it: std::fs::DirEntry| it.file_name() == "lost+found";
+    let entries = directory.read_dir();
+    entries.is_ok_and(|mut all| all.all(|it| it.is_ok_and(is_own)))
 }
 
 /// Returns the revision of the snapshot.
