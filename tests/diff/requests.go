@@ -16,7 +16,7 @@ const (
 	ttlSeconds = 100_000
 	// Maximum nesting of transactions that branch.
 	branchingDepth = 3
-	// This server rejects deeper nesting whatever --max-txn-ops is (docs/reference/compatibility.md).
+	// This server rejects deeper nesting whatever --max-txn-ops is (docs/adr/0016-library-limits.md).
 	txnDepthMax = 256
 )
 

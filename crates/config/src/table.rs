@@ -225,7 +225,7 @@ pub const OPTIONS: &[Opt] = &[
     //
     opt("logger", Text, "zap", Logging, "Logger; only zap is supported."),
     opt("log-outputs", TextSet, "default", Logging, "Log destinations: default, stderr, stdout, systemd/journal or file names.").list(),
-    opt("log-level", Text, "info", Logging, "Minimum log level: debug, info, warn, error, panic or fatal."),
+    opt("log-level", Text, "info", Logging, "Minimum log level: debug, info, warn, error, panic or fatal. The level debug also turns on --enable-pprof."),
     opt("log-format", Text, "json", Logging, "Log format: json or console. Messages that go directly to the journal are JSON only if you set json explicitly."),
     opt("enable-log-rotation", Bool, "false", Logging, "Rotate the log file when it reaches its maximum size."),
     opt("log-rotation-config-json", Text, LOG_ROTATION, Logging, "Log rotation, as JSON. maxsize is the megabytes per file. maxage and maxbackups are the days and the number of files to keep (0: all). localtime puts local time into file names, and compress uses gzip."),
@@ -251,12 +251,12 @@ pub const OPTIONS: &[Opt] = &[
     opt("warning-apply-duration", Duration, "100ms", Features, "Log a warning for entries that take longer than this to apply."),
     opt("bootstrap-defrag-threshold-megabytes", Uint, "0", Features, "Defragment at startup if that frees at least this many megabytes (0: never)."),
     opt("max-learners", Int, "1", Features, "Maximum number of learners in the cluster."),
-    opt("compaction-sleep-interval", Duration, "", Features, "Pause between compaction batches."),
+    opt("compaction-sleep-interval", Duration, "", Features, "Pause between compaction batches (empty or 0: no pause)."),
     opt("downgrade-check-time", Duration, "5s", Features, "Interval between downgrade status checks (0: never).")
         .no_effect("the leader checks every 4 seconds"),
-    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. If this is 0 or not set, the member keeps 5000 entries or the newest 256 MiB of entries, whichever is more."),
+    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. Setting it, even to 5000, limits the log to that number. If it is 0 or not set, the member also keeps the newest 256 MiB of entries, and a leader keeps more for a follower that needs them."),
     //
-    opt("force-new-cluster", Bool, "false", Unsafe, "Remove all other members, and continue as a single-member cluster with this member's data. The flag acts only once."),
+    opt("force-new-cluster", Bool, "false", Unsafe, "Remove all other members, and continue as a single-member cluster with this member's data. Later starts ignore the flag, until the member has been started once without it."),
     opt("unsafe-no-fsync", Bool, "false", Unsafe, "Disable fsync; a power failure loses data."),
     //
     opt("config-file", Text, "", Hidden, "Configuration file; all other flags and variables are then ignored.").not_in_file(),

@@ -228,7 +228,8 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
     )
     .unwrap();
     assert_eq!(restored(&[], &it.path("plain.db"), &[]).unwrap().len(), 3);
-    assert_eq!(restored(&[], &snapshot, &[&new]).unwrap().len(), 3);
+    let state = restored(&[], &snapshot, &[&new, "--bump-revision=0"]);
+    assert_eq!(state.unwrap().len(), 3);
     assert_fails(restored(&[], &snapshot, &[&old]), "which is missing");
 
     assert_fails(

@@ -120,8 +120,11 @@ fn a_rescue_that_has_lost_the_state_of_authentication_enables_it() {
     // Otherwise an earlier checkpoint and the log would rebuild it.
     fs::remove_dir_all(member_dir(&member).join("wal")).unwrap();
     let directory = member.data_dir().display().to_string();
+    fs::create_dir(format!("{directory}/empty")).unwrap();
     let file = format!("{directory}/rescued");
-    let save = format!("snapshot save {file} --data-dir={directory} --omit-damaged");
+    let save = format!(
+        "snapshot save {file} --data-dir={directory} --wal-dir={directory}/empty --omit-damaged"
+    );
     attempt(ETCDUTL, &save, b"").unwrap();
 
     let closed = format!("--data-dir={directory}/closed");

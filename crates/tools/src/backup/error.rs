@@ -104,7 +104,7 @@ pub(crate) enum BackupError {
     Keys(#[from] BackupKeyError),
     #[error(
         "this cluster requires encrypted backups: set {IDENTITY_VARIABLE} in /etc/etcd/backup.conf, or run etcdctl role delete \
-         {ENCRYPTION_ROLE}"
+         {ENCRYPTION_ROLE}. For one unencrypted snapshot, which needs no quorum, run etcdctl snapshot save"
     )]
     EncryptionRequired,
     #[error("{} has {name}, but encryption is enabled: move the unencrypted snapshots away", directory.display())]
