@@ -112,7 +112,7 @@ const RANDOM_EDITS: &str = r"import('./text.js').then(async ({ changedLines, fro
         const result = merged([mine, base, theirs].map(typed));
         counts[result === null ? 'refused' : 'merged']++;
         if (result !== null && fromField(result) !== toBytes(expected)) return `seed ${seed}: ${JSON.stringify([mine, base, theirs, result])}`;
-        // Records that differ only in their names. One side changes a record, and the other removes, adds or moves some.
+        // One side changes a record, and the other removes, adds or moves similar ones.
         const gap = pick([',', '\n']), place = below(3), one = below(3), all = [0, 1, 2], others = pick([[1, 2], [0, 2], [1, 2, 3], [2, 1, 0], [3, 0, 1, 2], [0, 1, 2, 3]]);
         const record = (name, state) => [`on:${state}`, 'size:1'].toSpliced(place, 0, `name:n${name}`).join(gap) + gap;
         const list = (names, changed) => names.map(name => record(name, name === changed ? 'no' : 'yes')).join('');
