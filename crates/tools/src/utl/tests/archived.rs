@@ -192,7 +192,7 @@ fn a_replayed_database_is_equivalent_to_a_restored_snapshot() {
             .restore_id
     };
     let replayed = restore_id("restored");
-    assert_eq!(archive.restore("--revision=98"), Ok((98, 18)));
+    assert_eq!(archive.restore("--index=111"), Ok((98, 18)));
     assert_ne!(restore_id("restored"), replayed);
     assert_eq!(archive.restore(""), Ok((100, 20)));
     let line = "snapshot restore --from=$/archive --data-dir=$/native --name=new \
