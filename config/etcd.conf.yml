@@ -339,7 +339,7 @@
 # Log destinations: default, stderr, stdout, systemd/journal or file names.
 #log-outputs: ["default"]
 
-# Minimum log level: debug, info, warn, error, panic or fatal.
+# Minimum log level: debug, info, warn, error, panic or fatal. The level debug also turns on --enable-pprof.
 #log-level: "info"
 
 # Log format: json or console. Messages that go directly to the journal are JSON only if you set json explicitly.
@@ -403,18 +403,18 @@
 # Maximum number of learners in the cluster.
 #max-learners: 1
 
-# Pause between compaction batches.
+# Pause between compaction batches (empty or 0: no pause).
 #compaction-sleep-interval: 0
 
 # Interval between downgrade status checks (0: never). No effect: the leader checks every 4 seconds.
 #downgrade-check-time: 5000000000 # 5s
 
-# Number of Raft entries kept after a snapshot so that slow followers can catch up. If this is 0 or not set, the member keeps 5000 entries or the newest 256 MiB of entries, whichever is more.
+# Number of Raft entries kept after a snapshot so that slow followers can catch up. Setting it, even to 5000, limits the log to that number. If it is 0 or not set, the member also keeps the newest 256 MiB of entries, and a leader keeps more for a follower that needs them.
 #snapshot-catchup-entries: 5000
 
 ### Unsafe feature
 
-# Remove all other members, and continue as a single-member cluster with this member's data. The flag acts only once.
+# Remove all other members, and continue as a single-member cluster with this member's data. Later starts ignore the flag, until the member has been started once without it.
 #force-new-cluster: false
 
 # Disable fsync; a power failure loses data.
