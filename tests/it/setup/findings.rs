@@ -127,7 +127,8 @@ fn deleted_data_gives_an_empty_member_but_a_formatted_volume_does_not() {
     let read = || serde_json::from_slice::<serde_json::Value>(&fs::read(&record).ok()?).ok();
     let put = format!("--endpoints 127.0.0.1:{} put k v", host.client_port);
     for _ in 0..2 {
-        let member = start();
+        let mut member = start();
+        member.wait_until_ready(etcd_harness::TIMEOUT).unwrap();
         etcd_harness::until("it serves", || host.etcdctl(&put) == "OK\n");
         wait_for("the record", || read().filter(|it| it["has_keys"] == true));
         drop(member);

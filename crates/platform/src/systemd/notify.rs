@@ -1,5 +1,6 @@
 //! State notifications to the service manager.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -35,18 +36,19 @@ struct State {
 
 /// Sends to the socket named in the environment.
 fn notify(states: &[NotifyState<'_>]) -> io::Result<()> {
-    let name = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
-    match name.as_bytes().strip_prefix(b"@") {
-        Some(name) => notify_abstract(name, states),
-        None => sd_notify::notify(states),
-    }
+    std::env::var_os("NOTIFY_SOCKET").map_or(Ok(()), |name| notify_at(&name, states))
 }
 
-/// Sends to a socket outside of the file system, which sd-notify cannot do.
-fn notify_abstract(name: &[u8], states: &[NotifyState<'_>]) -> io::Result<()> {
-    let address = SocketAddr::from_abstract_name(name)?;
+/// sd-notify cannot send to a socket outside of the file system, and always waits for room.
+fn notify_at(name: &OsStr, states: &[NotifyState<'_>]) -> io::Result<()> {
+    let address = match name.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(name)?,
+    };
     let text: String = states.iter().map(|state| format!("{state}\n")).collect();
     let socket = UnixDatagram::unbound()?;
+    // The threads that serve clients send the status, and must not wait for a stalled manager.
+    socket.set_nonblocking(matches!(states, [NotifyState::Status(_)]))?;
     socket.send_to_addr(text.as_bytes(), &address).map(drop)
 }
 
@@ -98,12 +100,12 @@ impl Notifier {
         }
     }
 
-    /// Sets the status line of `systemctl status`. Only sent if it has changed, and not while a
-    /// problem is shown.
+    /// Sets the status line of `systemctl status`. Only sent if it has changed or the last
+    /// notification has failed, and not while a problem is shown.
     pub fn status(&self, text: &str) {
         {
             let mut state = self.state.lock();
-            if state.status == text {
+            if state.status == text && !state.failed {
                 return;
             }
             text.clone_into(&mut state.status);
@@ -118,7 +120,7 @@ impl Notifier {
     pub fn problem(&self, problem: Option<String>) {
         let shown = {
             let mut state = self.state.lock();
-            if state.problem == problem {
+            if state.problem == problem && !state.failed {
                 return;
             }
             state.problem.clone_from(&problem);
@@ -218,10 +220,20 @@ mod tests {
         let address = SocketAddr::from_abstract_name(&name).unwrap();
         let manager = UnixDatagram::bind_addr(&address).unwrap();
         let states = [NotifyState::Ready, NotifyState::Status("leader")];
-        notify_abstract(name.as_bytes(), &states).unwrap();
+        notify_at(format!("@{name}").as_ref(), &states).unwrap();
         let mut bytes = [0; 100];
         let length = manager.recv(&mut bytes).unwrap();
         assert_eq!(&bytes[..length], b"READY=1\nSTATUS=leader\n");
+    }
+
+    #[test]
+    fn a_status_does_not_wait_for_a_stalled_manager() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let _manager = UnixDatagram::bind(&path).unwrap();
+        let send = || notify_at(path.as_ref(), &[NotifyState::Status("leader")]).err();
+        let refused = std::iter::repeat_with(send).flatten().next().unwrap();
+        assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
     }
 
     #[test]
