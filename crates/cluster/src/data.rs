@@ -13,10 +13,20 @@ use etcd_base::disk::{RealDisk, parent_of};
 use etcd_base::types::BoxError;
 use etcd_config::Config;
 use etcd_datadir::migration::{StoredMember, summarize, summarize_database};
+use etcd_pki::ClusterMember;
 use etcd_pki::files::{self, FileAccess};
 use etcd_platform::diagnostic::shell_path;
 use etcd_storage::store::StoreError;
 use etcd_storage::wal::{self, WalError};
+
+/// The other members that the data lists.
+pub(crate) fn others(stored: &StoredMember) -> Vec<ClusterMember> {
+    let others = stored
+        .membership
+        .members()
+        .filter(|it| it.id != stored.member_id.0);
+    others.map(|it| crate::api::member(it.to_wire())).collect()
+}
 
 /// Reads the member's identity and membership from its data. Returns `None` if the member has no
 /// data.

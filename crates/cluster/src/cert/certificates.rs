@@ -2,10 +2,10 @@
 
 use super::password;
 use crate::data;
+use crate::data::others;
 use crate::host::settings::CLIENT_CRL;
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
-use crate::restore::recover::others;
 use crate::status::gather;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::{Issued, Leaf, PkiState, Stage, files, names, now, time_text};

@@ -7,12 +7,12 @@ use futures_util::future::join_all;
 
 use crate::api::{self, Api, deadline, label};
 use crate::data;
+use crate::data::others;
 use crate::host::service::{self, MEMBER};
 use crate::host::settings::Changes;
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::plan::{Action, Plan, Steps};
-use crate::restore::recover::others;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
 use etcd_config::Config;

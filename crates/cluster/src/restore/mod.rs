@@ -312,7 +312,7 @@ async fn is_resumable(config: &Config, earlier: &Progress, is_installed: bool) -
 fn others(config: &Config) -> Vec<ClusterMember> {
     let stored = data::stored(config).ok().flatten();
     stored
-        .map(|stored| recover::others(&stored))
+        .map(|stored| data::others(&stored))
         .unwrap_or_default()
 }
 

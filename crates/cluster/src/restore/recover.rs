@@ -12,6 +12,7 @@ use crate::api::{self, label};
 use crate::arguments::Recover;
 use crate::backup::revisions;
 use crate::backup::{ARCHIVER, TIMER};
+use crate::data::others;
 use crate::host::network::reach;
 use crate::host::restore_journal;
 use crate::host::service::{self, AGENT, MEMBER};
@@ -446,14 +447,6 @@ impl DataCopy {
         };
         host.write_journal(RECOVERY, &staged)
     }
-}
-
-pub(crate) fn others(stored: &StoredMember) -> Vec<ClusterMember> {
-    let others = stored
-        .membership
-        .members()
-        .filter(|it| it.id != stored.member_id.0);
-    others.map(|it| api::member(it.to_wire())).collect()
 }
 
 /// The members whose peer port accepts connections.

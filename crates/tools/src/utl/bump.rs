@@ -236,7 +236,7 @@ impl BumpedRevision {
     /// would make members disagree, because the other hosts may have lost their data.
     pub(super) fn require_above(&self, member_dir: &Path) -> Result<(), BoxError> {
         let reached = if Store::exists(&RealDisk, member_dir) {
-            // Unlike an ordinary opening, a rescue reads a database that is corrupt or in use.
+            // Unlike an ordinary opening, a rescue reads a corrupt database.
             let rescue = Rescue::open(Arc::new(RealDisk), &store::locate(&RealDisk, member_dir));
             let warn = |error: &_| {
                 log(Line::warn(format!(
