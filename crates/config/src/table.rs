@@ -210,7 +210,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("self-signed-cert-validity", Uint, "1", Security, "Validity of self-signed certificates in years. Values above 7000 count as 7000."),
     opt("peer-crl-file", Text, "", Security, "Certificate revocation list for peer certificates.").not_in_file(),
     opt("cipher-suites", TextList, "", Security, "TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).").list(),
-    opt("cors", Origins, "", Security, "Origins, as scheme://host:port, of other web pages that may use the server without a token (*: all)."),
+    opt("cors", Origins, "", Security, "Origins, as scheme://host:port, of other web pages that may use the server (*: all). Listing a page does not bypass authentication, and a page that sends a valid token need not be listed."),
     opt("host-whitelist", TextSet, "*", Security, "Host names accepted from HTTP clients without TLS (*: programs may use any name, and browsers only the server's own names)."),
     opt("tls-min-version", Text, "TLS1.2", Security, "Minimum TLS version: TLS1.2 or TLS1.3."),
     opt("tls-max-version", Text, "", Security, "Maximum TLS version: TLS1.2 or TLS1.3 (empty: no limit)."),
@@ -254,7 +254,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("compaction-sleep-interval", Duration, "", Features, "Pause between compaction batches (empty or 0: no pause)."),
     opt("downgrade-check-time", Duration, "5s", Features, "Interval between downgrade status checks (0: never).")
         .no_effect("the leader checks every 4 seconds"),
-    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. Setting it, even to 5000, limits the log to that number. If it is 0 or not set, the member also keeps the newest 256 MiB of entries, and a leader keeps more for a follower that needs them."),
+    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. Setting it, even to 5000, limits the log to that number, except while a member catches up after a snapshot. If it is 0 or not set, the member also keeps the newest 256 MiB of entries, and a leader keeps more for a follower that needs them."),
     //
     opt("force-new-cluster", Bool, "false", Unsafe, "Remove all other members, and continue as a single-member cluster with this member's data. Later starts ignore the flag, until the member has been started once without it."),
     opt("unsafe-no-fsync", Bool, "false", Unsafe, "Disable fsync; a power failure loses data."),

@@ -178,7 +178,7 @@ families! {
     memory_budget_used: Gauge = Gauge::new(), "etcd_server_admission_memory_used_bytes", "Reserved part of the memory budget.";
     memory_backlog: Gauge = Gauge::new(), "etcd_server_admission_memory_backlog_bytes", "Memory of watchers, and of requests that have arrived and wait for admission or for the memory budget.";
     memory_overflow: Gauge = Gauge::new(), "etcd_server_admission_memory_overflow_bytes", "Memory of large reads, and that of slow calls that has been moved out of the budget to make room for others.";
-    memory_exhausted: Gauge = Gauge::new(), "etcd_server_admission_memory_exhausted_timestamp_seconds", "When a call last waited a second for the memory budget, or memory overflowed or was reclaimed; 0 if never.";
+    memory_exhausted: Gauge = Gauge::new(), "etcd_server_admission_memory_exhausted_timestamp_seconds", "Unix time at which memory was last short: a call waited a second for the budget, or the member made room with the overflow or by reclaiming from a stalled client. 0 if never.";
     memory_reclaimed: Labelled<Counter> = Labelled::new(&["action"], Counter::new), "etcd_server_admission_memory_reclaimed_total", "Number of times that memory was taken back from a stalled client.";
     auto_compaction: Gauge = Gauge::new(), "etcd_server_auto_compaction_enabled", "Whether this member compacts the history automatically while it leads.";
     prefix_quotas_size: Gauge = Gauge::new(), "etcd_prefix_quota_allotted_bytes", "Sum of the size limits of prefixes including history; nested ones count once.";
