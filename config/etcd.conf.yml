@@ -297,7 +297,7 @@
 # TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).
 #cipher-suites: []
 
-# Origins, as scheme://host:port, of other web pages that may use the server without a token (*: all).
+# Origins, as scheme://host:port, of other web pages that may use the server (*: all). Listing a page does not bypass authentication, and a page that sends a valid token need not be listed.
 #cors: ""
 
 # Host names accepted from HTTP clients without TLS (*: programs may use any name, and browsers only the server's own names).
@@ -409,7 +409,7 @@
 # Interval between downgrade status checks (0: never). No effect: the leader checks every 4 seconds.
 #downgrade-check-time: 5000000000 # 5s
 
-# Number of Raft entries kept after a snapshot so that slow followers can catch up. Setting it, even to 5000, limits the log to that number. If it is 0 or not set, the member also keeps the newest 256 MiB of entries, and a leader keeps more for a follower that needs them.
+# Number of Raft entries kept after a snapshot so that slow followers can catch up. Setting it, even to 5000, limits the log to that number, except while a member catches up after a snapshot. If it is 0 or not set, the member also keeps the newest 256 MiB of entries, and a leader keeps more for a follower that needs them.
 #snapshot-catchup-entries: 5000
 
 ### Unsafe feature
