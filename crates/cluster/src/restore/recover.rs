@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::drill::{self, SavedStandby};
 use super::fence::{Fence, plan_fence};
 use super::staging::{clear, discard, is_staged, staging};
-use crate::api::{self, label};
+use crate::api::label;
 use crate::arguments::Recover;
 use crate::backup::revisions;
 use crate::backup::{ARCHIVER, TIMER};
