@@ -145,6 +145,13 @@ fn a_killed_etcdctl_lock_leaves_no_process_of_its_command() {
         let mut holder = holder.spawn().expect("etcdctl");
         let mut output = holder.stdout.take().expect("a pipe");
         output.read_exact(&mut [0; "ready\n".len()]).expect("start");
+        // An attempt to end both with SIGTERM comes first. The guard is the first child.
+        let children = format!("/proc/{0}/task/{0}/children", holder.id());
+        let children = std::fs::read_to_string(children).unwrap_or_default();
+        if let Some(guard) = children.split_whitespace().next() {
+            let guard = nix::unistd::Pid::from_raw(guard.parse().expect("an ID"));
+            nix::sys::signal::kill(guard, nix::sys::signal::Signal::SIGTERM).expect("kill");
+        }
         holder.kill().expect("kill");
         holder.wait().expect("wait");
         // The output ends with the last process.

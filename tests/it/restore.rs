@@ -267,9 +267,11 @@ fn a_rescue_does_not_take_a_separate_wal_for_a_lost_one() {
     member.ctl_ok(&["put", "k", "v"]);
     member.kill();
     let data = member.data_dir().display().to_string();
-    fs::rename(format!("{data}/member/wal"), format!("{data}/separate")).unwrap();
     fs::create_dir(format!("{data}/empty")).unwrap();
     let rescue = format!("save {data}/saved --data-dir={data} --omit-damaged");
+    let (is_saved, text) = snapshot_command(&format!("{rescue} --wal-dir={data}/empty"));
+    assert!(!is_saved && text.contains("omit --wal-dir"), "{text}");
+    fs::rename(format!("{data}/member/wal"), format!("{data}/separate")).unwrap();
     let wrong = ["mistyped", "member"].map(|it| format!("--wal-dir={data}/{it}"));
     for flag in ["", &wrong[0], &wrong[1]] {
         let (is_saved, text) = snapshot_command(&format!("{rescue} {flag}"));

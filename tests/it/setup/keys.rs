@@ -97,6 +97,18 @@ fn the_password_ends_with_the_last_certificate_of_an_application() {
     host.etcdctl("user delete db");
     host.etcd("cert issue db --for json --prefix /db/");
     assert!(!works(&leaked) && works(&password()));
+
+    // A restore brings back neither a leaked password, nor stops at a user that has none.
+    host.etcd("cert issue gone --for json --prefix /gone/");
+    host.etcd("cert revoke gone");
+    host.etcdctl("user delete gone");
+    host.etcdctl("user add gone --no-password");
+    let (leaked, snapshot) = (password(), host.path("snapshot.db").display().to_string());
+    host.etcdctl(&format!("snapshot save {snapshot}"));
+    host.etcd("cert revoke db");
+    host.etcd("cert issue db --for json");
+    host.etcd(&format!("cluster restore {snapshot}"));
+    assert!(!works(&leaked) && works(&password()));
 }
 
 #[test]

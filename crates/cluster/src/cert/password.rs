@@ -14,6 +14,9 @@ use etcd_client::text;
 use etcd_pki::{Issued, PkiState, now, random_hex};
 use etcd_platform::diagnostic::shell_word;
 
+const HAS_NO_PASSWORD: &str =
+    "auth: authentication failed, password was given for no password user";
+
 /// Whether the members accept a password; `None`: authentication is disabled.
 pub(super) async fn verify(api: &Api<'_>, name: &str, password: &str) -> Outcome<Option<bool>> {
     api.call("for a quorum", async |client| {
@@ -21,7 +24,9 @@ pub(super) async fn verify(api: &Api<'_>, name: &str, password: &str) -> Outcome
         let request = pb::AuthenticateRequest { name, password };
         match client.authenticate(request, deadline()).await {
             Err(error) if error.is(text::AUTH_NOT_ENABLED) => Ok(None),
-            Err(error) if error.is(text::AUTH_FAILED) => Ok(Some(false)),
+            Err(error) if error.is(text::AUTH_FAILED) || error.is(HAS_NO_PASSWORD) => {
+                Ok(Some(false))
+            }
             result => result.map(|_| Some(true)),
         }
     })
@@ -69,13 +74,37 @@ pub(super) fn has_leaked(state: &PkiState, name: &str) -> bool {
         && !certificates(state, name).any(|(_, it)| is_valid(it))
 }
 
-/// Replaces the leaked passwords again that a restore has brought back.
+/// Replaces the leaked passwords again that a restore has brought back. An application that has
+/// new credentials gets the password of those.
 pub(crate) async fn revoke_all(host: &Host, state: &PkiState) -> Outcome {
-    let names = BTreeSet::from_iter(state.registry.certificates.values().map(|it| &it.name));
-    for name in names.into_iter().filter(|it| has_leaked(state, it)) {
-        revoke(host, state, name).await?;
+    let all = state.registry.certificates.values();
+    let revoked = all.filter(|it| it.revoked && it.kind == "json");
+    let api = Api::new(host, state);
+    for name in BTreeSet::from_iter(revoked.map(|it| &it.name)) {
+        if has_leaked(state, name) {
+            revoke(host, state, name).await?;
+        } else if let Some(known) = state.password(name)
+            && verify(&api, name, known).await? == Some(false)
+        {
+            let what = format!("set the current password of {name} again");
+            host.step(what, change(&api, name, known)).await?;
+        }
     }
     Ok(())
+}
+
+/// A user that has been deleted needs no new password.
+async fn change(api: &Api<'_>, name: &str, password: &str) -> Outcome {
+    let request = pb::AuthUserChangePasswordRequest {
+        name: name.to_owned(),
+        password: password.to_owned(),
+        ..Default::default()
+    };
+    api.call("for a quorum", async |client| {
+        let changed = client.user_change_password(request.clone(), deadline());
+        unless(USER_NOT_FOUND, changed.await).map(drop)
+    })
+    .await
 }
 
 /// Replaces the password that has leaked with a revoked certificate, because it works with any
@@ -97,16 +126,7 @@ pub(super) async fn revoke(host: &Host, state: &PkiState, name: &str) -> Outcome
     }
     let replace = async {
         let password = format!("{}{}", random_hex(), revocation_mark(state, name));
-        let request = pb::AuthUserChangePasswordRequest {
-            name: name.to_owned(),
-            password: password.clone(),
-            ..Default::default()
-        };
-        api.call("for a quorum", async |client| {
-            let changed = client.user_change_password(request.clone(), deadline());
-            unless(USER_NOT_FOUND, changed.await).map(drop)
-        })
-        .await?;
+        change(&api, name, &password).await?;
         share(host, name, &password)?;
         host.announce().await
     };

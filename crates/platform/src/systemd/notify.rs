@@ -47,8 +47,12 @@ fn notify_at(name: &OsStr, states: &[NotifyState<'_>]) -> io::Result<()> {
     };
     let text: String = states.iter().map(|state| format!("{state}\n")).collect();
     let socket = UnixDatagram::unbound()?;
-    // The threads that serve clients send the status, and must not wait for a stalled manager.
-    socket.set_nonblocking(matches!(states, [NotifyState::Status(_)]))?;
+    // These are repeated, by the threads that serve clients, which must not wait for a stalled
+    // manager.
+    socket.set_nonblocking(matches!(
+        states,
+        [NotifyState::Status(_) | NotifyState::Watchdog | NotifyState::ExtendTimeoutUsec(_)]
+    ))?;
     socket.send_to_addr(text.as_bytes(), &address).map(drop)
 }
 
@@ -227,13 +231,19 @@ mod tests {
     }
 
     #[test]
-    fn a_status_does_not_wait_for_a_stalled_manager() {
+    fn repeated_notifications_do_not_wait_for_a_stalled_manager() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
         let _manager = UnixDatagram::bind(&path).unwrap();
-        let send = || notify_at(path.as_ref(), &[NotifyState::Status("leader")]).err();
-        let refused = std::iter::repeat_with(send).flatten().next().unwrap();
-        assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
+        for state in [
+            NotifyState::Status("leader"),
+            NotifyState::Watchdog,
+            NotifyState::ExtendTimeoutUsec(1),
+        ] {
+            let send = || notify_at(path.as_ref(), std::slice::from_ref(&state)).err();
+            let refused = std::iter::repeat_with(send).flatten().next().unwrap();
+            assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
+        }
     }
 
     #[test]

@@ -12,14 +12,14 @@ use etcd_cli::exit::Failure;
 use etcd_platform::process::end_with_this_thread;
 use nix::unistd::Pid;
 
-use super::process_tree::terminate_abandoned;
+use super::process_tree::{can_list, terminate_abandoned};
 
 /// The program name under which `lock` acts as the guard. `killall etcdctl` does not match it.
 pub(super) const NAME: &str = "lock-guard";
 /// Marks the command's processes: they inherit it, and the key contains the ID of the lease.
 pub(super) const KEY_VARIABLE: &str = "ETCD_LOCK_KEY";
 
-/// `None` if the guard cannot start, as without `/proc`, where it would find no process either.
+/// `None` if the guard cannot start, or would find no process in `/proc`.
 pub(super) struct LockGuard(Option<Child>);
 
 impl LockGuard {
@@ -29,7 +29,7 @@ impl LockGuard {
         command.arg0(NAME).arg("lock").process_group(0);
         command.stdin(Stdio::piped());
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let mut guard = Self(command.spawn().ok());
+        let mut guard = Self(can_list().then(|| command.spawn().ok()).flatten());
         guard.send(key);
         guard.send(b"\0");
         guard
@@ -68,6 +68,8 @@ impl Drop for LockGuard {
 
 /// The guard's side.
 pub(super) async fn run() -> Result<(), Failure> {
+    // `etcdctl` survives these signals, so its guard must too.
+    let _ignored = crate::signals::ended_by_user()?;
     let mut input = Vec::new();
     std::io::stdin().read_to_end(&mut input)?;
     if let Some(end) = input.iter().position(|byte| *byte == 0) {

@@ -167,16 +167,22 @@ impl Process {
     }
 }
 
+fn read(directory: std::path::PathBuf) -> Option<Process> {
+    Process::parse(&std::fs::read(directory.join("stat")).ok()?)
+}
+
+/// Whether `/proc` is mounted, and is that of this PID namespace.
+pub(super) fn can_list() -> bool {
+    read("/proc/self".into()).is_some_and(|own| own.id == Pid::this())
+}
+
 fn children(all: &[Process], parent: Pid) -> impl Iterator<Item = &Process> {
     all.iter().filter(move |it| it.parent == parent)
 }
 
 /// Empty if `/proc` is missing, or has the IDs of another namespace.
 fn processes() -> Vec<Process> {
-    let read = |directory: std::path::PathBuf| {
-        Process::parse(&std::fs::read(directory.join("stat")).ok()?)
-    };
-    if read("/proc/self".into()).is_none_or(|own| own.id != Pid::this()) {
+    if !can_list() {
         return Vec::new();
     }
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();

@@ -100,15 +100,19 @@ fn save(
     }
     let to = &destination(to)?;
     // A rescue must not take a forgotten or mistyped flag for a lost log.
-    let may_be_lost =
-        is_named && is_empty(wal_dir) && !wal::exists(&RealDisk, &member_dir.join("wal"))?;
-    if !may_be_lost && !wal::exists(&RealDisk, wal_dir)? {
-        return Err(format!(
-            "there is no WAL in {}: specify the member's WAL directory with --wal-dir. If the WAL is lost, specify an empty \
-             directory, and add --omit-damaged to do without the latest changes",
-            wal_dir.display()
-        )
-        .into());
+    if !wal::exists(&RealDisk, wal_dir)? {
+        let (shown, usual) = (wal_dir.display(), member_dir.join("wal"));
+        if wal::exists(&RealDisk, &usual)? {
+            let usual = usual.display();
+            return Err(format!("there is no WAL in {shown}, but one in {usual}: omit --wal-dir, or move that WAL away if it is outdated").into());
+        }
+        if !is_named || !is_empty(wal_dir) {
+            return Err(format!(
+                "there is no WAL in {shown}: specify the member's WAL directory with --wal-dir. If the WAL is lost, specify an empty \
+                 directory, and add --omit-damaged to do without the latest changes"
+            )
+            .into());
+        }
     }
     let source = stopped_member::Files {
         database: store::locate(&RealDisk, member_dir),
