@@ -14,6 +14,7 @@ use etcd_client::text;
 use etcd_pki::{Issued, PkiState, now, random_hex};
 use etcd_platform::diagnostic::shell_word;
 
+/// etcd has no gRPC error for this, so it arrives as the text of an unknown one.
 const HAS_NO_PASSWORD: &str =
     "auth: authentication failed, password was given for no password user";
 
@@ -24,7 +25,9 @@ pub(super) async fn verify(api: &Api<'_>, name: &str, password: &str) -> Outcome
         let request = pb::AuthenticateRequest { name, password };
         match client.authenticate(request, deadline()).await {
             Err(error) if error.is(text::AUTH_NOT_ENABLED) => Ok(None),
-            Err(error) if error.is(text::AUTH_FAILED) || error.is(HAS_NO_PASSWORD) => {
+            Err(error)
+                if error.is(text::AUTH_FAILED) || error.to_string().ends_with(HAS_NO_PASSWORD) =>
+            {
                 Ok(Some(false))
             }
             result => result.map(|_| Some(true)),
