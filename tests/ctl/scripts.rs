@@ -137,10 +137,10 @@ pub fn lost_locks(options: &Options) -> Result<String, String> {
     let mut killed = hold("lock killed yes")?;
     killed.0.kill().map_err(words)?;
     killed.0.wait().map_err(words)?;
-    let mut output = killed.0.stdout.take().ok_or("no output")?.take(16 << 20);
-    std::io::copy(&mut output, &mut std::io::sink()).map_err(words)?;
-    ensure(output.limit() > 0, || {
-        "a command outlives its etcdctl".to_owned()
+    let output = std::cell::RefCell::new(killed.0.stdout.take().ok_or("no output")?);
+    until("the end of a killed holder's command", || {
+        let read = output.borrow_mut().read(&mut vec![0; 1 << 16]);
+        Ok(read.map_err(words)? == 0)
     })?;
     member.signal(Signal::SIGSTOP);
     ends_with(silenced, 5)?;
