@@ -1,6 +1,7 @@
 //! [`Connection`]: what the calls of one client connection share.
 
 use std::hash::{Hash, Hasher};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -17,6 +18,7 @@ pub struct Connection(Arc<ConnectionState>);
 #[derive(Debug, Default)]
 struct ConnectionState {
     address: ClientAddress,
+    local_address: Option<SocketAddr>,
     task: Option<TaskHandle>,
     has_input_ended: AtomicBool,
     received_bytes: AtomicU64,
@@ -31,8 +33,14 @@ struct ConnectionState {
 impl Connection {
     /// The connection that the current task serves.
     pub fn new(address: ClientAddress) -> Self {
+        Self::accepted(address, None)
+    }
+
+    /// Like [`Self::new`], for a client that has connected to `local_address`.
+    pub fn accepted(address: ClientAddress, local_address: Option<SocketAddr>) -> Self {
         Self(Arc::new(ConnectionState {
             address,
+            local_address,
             task: TaskHandle::current(),
             ..ConnectionState::default()
         }))
@@ -40,6 +48,11 @@ impl Connection {
 
     pub fn address(&self) -> ClientAddress {
         self.0.address
+    }
+
+    /// `None` on a Unix socket.
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        self.0.local_address
     }
 
     pub(super) fn close(&self) {

@@ -50,7 +50,8 @@ pub(super) async fn connect(store: &PkiStore, endpoint: &str) -> Result<Client, 
 /// keeps production's certificates.
 async fn connect_to_production(store: &PkiStore, endpoint: &str) -> Result<Client, Error> {
     let client = connect(store, endpoint).await?;
-    // Every member serves this without a quorum or a permission, except that learners refuse it.
+    // Every member serves this without a quorum or a permission. Learners refuse it, and so does a
+    // drill on another host.
     let listed = client
         .member_list(
             pb::MemberListRequest {
@@ -59,7 +60,12 @@ async fn connect_to_production(store: &PkiStore, endpoint: &str) -> Result<Clien
             deadline(),
         )
         .await;
-    let header = unless(text::NOT_SUPPORTED_FOR_LEARNER, listed)?.and_then(|it| it.header);
+    let header = match unless(text::NOT_SUPPORTED_FOR_LEARNER, listed)? {
+        Some(listed) => listed.header,
+        None => {
+            (client.status(pb::StatusRequest {}, deadline()).await.ok()).and_then(|it| it.header)
+        }
+    };
     if header.is_some_and(|it| ClusterId(it.cluster_id).is_drill()) {
         return Err(Error::Local(format!("{endpoint} is in a drill")));
     }

@@ -118,7 +118,7 @@ scenario_sites() {
     wait "$link_pid" || :
 }
 
-# assert_drill: m2 accepts writes, both hosts name the drill, and no backup takes its data.
+# assert_drill: m2 accepts only its own host's writes, both hosts name the drill, and no backup takes its data.
 assert_drill() {
     local machine command
     until_in m2 'etcdctl put /web/state drill' 60 || fail "the drill accepts no writes"
@@ -128,6 +128,7 @@ assert_drill() {
         done
     done
     ! run m2 systemctl start etcd-backup-now &>/dev/null || fail "the drill is backed up"
+    assert_prints m1 'not supported for learner' etcdctl --endpoints "https://$network.12:2379" put /web/state lost
 }
 
 reboot_standby() {

@@ -19,6 +19,7 @@ mod caller;
 mod cluster;
 mod delayed_errors;
 mod diagnose;
+mod drill;
 mod health;
 mod inspection;
 mod kv;

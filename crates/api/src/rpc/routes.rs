@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request, Response, Version};
 use http_body::Body;
 
+use super::drill;
 use super::listing::listed;
 use super::services::{Hooks, Limits, ResponseSizes, Services};
 use super::slow::{self, Slow};
@@ -17,6 +18,7 @@ use etcd_http::grpc::{
     Call, Context, GrpcBody, Method, reject, server_stream, stream, unary, unknown_method,
 };
 use etcd_member::node::{Connection, Meter, NodeHandle, UNCOUNTED_BYTES_MAX};
+use etcd_member::status::unsupported_for_learner;
 use etcd_platform::metrics;
 
 type Running = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
@@ -364,6 +366,14 @@ impl Router {
     {
         match self.routes.methods.get(request.uri().path()).copied() {
             Some((rpc, method)) => {
+                // The JSON API's calls are made up here, and never came over HTTP/2.
+                if self.services.node.identity().cluster_id.is_drill()
+                    && !matches!(rpc, Rpc::Status)
+                    && !drill::admits(&connection, request.version() != Version::HTTP_2)
+                {
+                    // With a standby's error, production's clients act as before the drill.
+                    return Box::pin(std::future::ready(reject(unsupported_for_learner())));
+                }
                 match Call::begin(request, connection.address(), common_name.clone(), method) {
                     Ok(call) => {
                         let is_endless = matches!(

@@ -51,7 +51,7 @@ pub struct RemoteEnd {
 impl RemoteEnd {
     pub(super) fn of(stream: &Stream) -> Self {
         Self {
-            connection: Connection::new(stream.remote()),
+            connection: Connection::accepted(stream.remote(), stream.local()),
             ..Self::default()
         }
     }
