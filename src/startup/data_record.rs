@@ -3,8 +3,9 @@
 //!
 //! The packaged units keep the record outside the data directory. Other servers have none. Data
 //! that has vanished from the recorded file system was deleted or renamed on purpose, and the
-//! member starts as etcd does. Data that has vanished with its file system was lost. A record that
-//! cannot be written does not stop the member.
+//! member starts as etcd does, unless it would found a second cluster beside its peers. Data that
+//! has vanished with its file system was lost. A record that cannot be written does not stop the
+//! member.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ use etcd_pki::files::{self, FileAccess};
 use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_storage::{store, wal};
 
-/// How often a member without keys looks whether it has got one.
+/// How often a member looks whether it has got its first key, or has got or lost its peers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
@@ -39,6 +40,7 @@ struct DataRecord {
     /// An index that the member has applied. A copy whose WAL ends earlier is outdated.
     index: u64,
     has_keys: bool,
+    has_peers: bool,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -291,6 +293,21 @@ pub(crate) fn refusal(config: &Config) -> Option<Refusal> {
         let fix = "mount the old volume there, restore a backup, or replace this member if others have the keys";
         return Some(Refusal::transient(error(text, fix.into())));
     }
+    // The first member of a grown cluster lists only itself, so it has nobody to ask.
+    if record.has_keys
+        && record.has_peers
+        && !config.cluster.join_existing
+        && !Expected::of(config).may_name_others()
+        && !old.has_database()
+        && matches!(own.read(config), Ok(None))
+        && !own.has_database()
+    {
+        let text = format!(
+            "this unit has served keys from {old_dir} together with other members, but has no data now, and would start a second cluster"
+        );
+        let fix = "put the data back, or list all members in the initial cluster and run etcd cluster repair --replace";
+        return Some(Refusal::lasting(error(text, fix.into())));
+    }
     if resolved(&old.data_dir) == own.data_dir || !old.has_database() || !old.may_have_keys() {
         return None;
     }
@@ -356,16 +373,17 @@ impl Recorder {
         recorder
     }
 
-    /// Updates the record when the member is ready, and when it has got its first key.
+    /// Updates the record when the member is ready, and when its keys or peers begin or end.
     pub(crate) async fn run(self, ready: CancellationToken) {
         ready.cancelled().await;
-        let had_keys = self.has_keys();
-        self.save().await;
-        if !had_keys && self.target.is_some() {
-            while !self.has_keys() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+        let mut saved = None;
+        while self.target.is_some() {
+            let state = Some((self.has_keys(), self.has_peers()));
+            if state != saved {
+                self.save().await;
+                saved = state;
             }
-            self.save().await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -373,7 +391,7 @@ impl Recorder {
         let Some(target) = self.target.clone() else {
             return;
         };
-        let (owner, has_keys) = (self.owner(), self.has_keys());
+        let (owner, has_keys, has_peers) = (self.owner(), self.has_keys(), self.has_peers());
         let index = self.node.status().applied_index;
         let write = tokio::task::spawn_blocking(move || {
             let target = target.lock();
@@ -384,6 +402,7 @@ impl Recorder {
                 owner,
                 index,
                 has_keys,
+                has_peers,
             };
             if let Err(error) = record.save(path) {
                 tracing::warn!(%error, "failed to record the data directory; a start in another one may serve no keys");
@@ -400,6 +419,13 @@ impl Recorder {
 
     fn has_keys(&self) -> bool {
         self.node.view().mvcc.revision() > 1
+    }
+
+    /// A member that has been removed has none.
+    fn has_peers(&self) -> bool {
+        let membership = self.node.view().membership.clone();
+        let own = membership.member(self.node.identity().member_id);
+        own.is_some() && membership.members().count() > 1
     }
 }
 

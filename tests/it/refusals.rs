@@ -123,6 +123,19 @@ impl Host {
 }
 
 #[test]
+fn the_first_member_of_a_grown_cluster_does_not_start_empty() {
+    let host = Host::with_key();
+    let url = format!("http://127.0.0.1:{}", free_port());
+    host.serve(&format!("member add other --learner --peer-urls={url}"));
+    host.shell("mv data/member aside");
+    host.assert_refused("would start a second cluster");
+    host.shell("mv aside data/member");
+    assert_eq!(host.value(), "value");
+    host.shell("rm -r data/member record");
+    assert_eq!(host.value(), "");
+}
+
+#[test]
 fn a_changed_data_directory_does_not_start_empty_unless_the_record_is_deleted() {
     let mut host = Host::with_key();
     host.set("--data-dir=typo");

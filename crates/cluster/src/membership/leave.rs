@@ -118,6 +118,9 @@ impl Plan for LeavePlan {
         steps.stop_member();
         // A removed member exits with an error. This fails if the unit is not loaded.
         steps.then(async { Ok(drop(service::systemctl(&["reset-failed", MEMBER]).await)) });
+        // The record would keep the former member from starting alone.
+        let record = self.config.settings.data_record();
+        steps.then(async move { Ok(record.into_iter().try_for_each(files::remove)?) });
         steps.set_aside(&self.config, "leave");
         steps.configure(self.changes.clone(), false)?;
         steps.then(async { host.clear_journal("") });
