@@ -116,6 +116,9 @@ impl Storage for Directory {
             if known.is_known() {
                 return Ok(());
             }
+            known
+                .check_first_use()
+                .map_err(|error| named(&path, &error))?;
             let mut with_parents = DirBuilder::new();
             with_parents.recursive(true);
             match path.metadata() {

@@ -15,6 +15,7 @@ use super::error::VanishedLocation;
 use crate::name::{MARKER, is_timeline};
 use crate::retention_record::{RetentionRecord, short_hash};
 use etcd_base::disk::{RealDisk, parent_of, replace_file, sync_parent};
+use etcd_base::go::escape_controls;
 
 /// The outer error says nothing about the directory.
 type Presence = io::Result<Result<(), VanishedLocation>>;
@@ -75,6 +76,21 @@ impl KnownDirectory {
             return Ok(Err(self.vanished()));
         }
         Ok(Ok(()))
+    }
+
+    /// Fails if backups would begin below a mount point of `/etc/fstab` that is not mounted.
+    pub fn check_first_use(&self) -> io::Result<()> {
+        let is_used = self.path.read_dir().is_ok_and(|mut it| it.next().is_some());
+        let fstab = fs::read("/etc/fstab").unwrap_or_default();
+        let (real, mount) = self.resolve()?;
+        let mut points = mount_points(&fstab);
+        match points.find(|it| !is_used && is_unmounted(&resolved(it), &real, &mount)) {
+            None => Ok(()),
+            Some(point) => Err(io::Error::other(format!(
+                "the backups would go to another disk, because {} is not mounted: mount it, or remove it from /etc/fstab",
+                escape_controls(point.as_os_str().as_bytes())
+            ))),
+        }
     }
 
     /// Also fails if the directory has neither the marker nor, as in 0.7.0, a backup. Other files
@@ -142,6 +158,17 @@ impl KnownDirectory {
     }
 }
 
+/// The mount points in an fstab, except those of bind mounts, which need not change the device.
+fn mount_points(fstab: &[u8]) -> impl Iterator<Item = PathBuf> {
+    fstab.split(|byte| *byte == b'\n').filter_map(|line| {
+        let mut fields = std::str::from_utf8(line).ok()?.split_ascii_whitespace();
+        let (device, point) = (fields.next()?, fields.next()?);
+        let is_bind = fields.nth(1).is_some_and(|it| it.contains("bind"));
+        (!device.starts_with('#') && point.starts_with('/') && !is_bind)
+            .then(|| point.replace(r"\040", " ").into())
+    })
+}
+
 /// Whether a directory is still below a recorded mount point, but on a mount above it.
 fn is_unmounted(recorded: &Path, directory: &Path, mount: &Path) -> bool {
     directory.starts_with(recorded) && !mount.starts_with(recorded)
@@ -164,6 +191,15 @@ pub fn resolved(path: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn comments_swap_and_bind_mounts_are_no_mount_points() {
+        let fstab = b"# a /old nfs\n\nb none swap sw\n/c /bound none rbind\nd:/e\t/my\\040share nfs rw 0 0\n";
+        assert_eq!(
+            Vec::from_iter(mount_points(fstab)),
+            [Path::new("/my share")]
+        );
+    }
 
     #[test]
     fn backups_beneath_a_mount_point_are_not_the_location() {

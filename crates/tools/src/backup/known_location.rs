@@ -51,6 +51,7 @@ pub(super) fn claim_snapshot_directory(directory: &Path) -> Result<(), BackupErr
     let records = snapshot_records();
     let known = KnownDirectory::new(directory, records.as_deref());
     known.check_mount().map_err(failed("stat", directory))??;
+    known.check_first_use().map_err(failed("use", directory))?;
     let remembered = match records {
         Some(_) => known.remember(),
         None => Err(io::Error::other("this user has no home directory")),
