@@ -322,7 +322,7 @@ fn a_second_restore_does_not_repeat_the_revisions_of_the_data_that_it_replaces()
         assert!(!is_restored && text.contains(advice), "{text}");
         assert!(second(advice).0);
     }
-    // The database of a running member cannot be read.
+    // A running member locks its database.
     let data = PathBuf::from(format!("{root}/native"));
     let program = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let mut member = Member::on_data(program, "default", &data, &[]);
@@ -330,5 +330,5 @@ fn a_second_restore_does_not_repeat_the_revisions_of_the_data_that_it_replaces()
     let (is_restored, text) = snapshot_command(&format!(
         "restore {root}/saved --data-dir={root}/native/again --bump-revision=auto"
     ));
-    assert!(is_restored && text.contains("is unknown"), "{text}");
+    assert!(!is_restored && text.contains("has reached"), "{text}");
 }

@@ -411,7 +411,7 @@ fn the_snapshots_only_mode_encrypts() {
 
 #[test]
 fn a_partial_copy_is_not_restored_as_the_latest_state() {
-    let it = Fixture::new();
+    let mut it = Fixture::new();
     let member = [("ETCDCTL_ENDPOINTS", &*it.member.endpoint)];
     it.put("a");
     let archiver = it.start_archiver(&[]);
@@ -439,6 +439,12 @@ fn a_partial_copy_is_not_restored_as_the_latest_state() {
     }
     assert_fails(it.restore(&member, &[]), "has revision 3");
     assert_eq!(it.restore(&member, &["--accept-earlier"]).unwrap(), "a");
+
+    it.member.terminate();
+    let from = format!("--from={}", it.path("archive"));
+    let into = format!("--data-dir={}/restored", it.member.data_dir().display());
+    let restore = ["snapshot", "restore", &from, &into];
+    assert_fails(etcdutl(&[], &restore), "has revision 3");
 }
 
 #[test]

@@ -236,8 +236,11 @@ impl BumpedRevision {
     /// would make members disagree, because the other hosts may have lost their data.
     pub(super) fn require_above(&self, member_dir: &Path) -> Result<(), BoxError> {
         let reached = if Store::exists(&RealDisk, member_dir) {
-            // Unlike an ordinary opening, a rescue reads a corrupt database.
-            let rescue = Rescue::open(Arc::new(RealDisk), &store::locate(&RealDisk, member_dir));
+            // `peek` reads a database that is in use, and a rescue one that is corrupt.
+            let loaded = store::peek(&RealDisk, member_dir).or_else(|_| {
+                Rescue::open(Arc::new(RealDisk), &store::locate(&RealDisk, member_dir))
+                    .map(|it| it.loaded)
+            });
             let warn = |error: &_| {
                 log(Line::warn(format!(
                     "the revision in {} is unknown ({error}): if that member was restored before, set --bump-revision to a \
@@ -245,10 +248,10 @@ impl BumpedRevision {
                     member_dir.display()
                 )))
             };
-            rescue
+            loaded
                 .inspect_err(warn)
                 .ok()
-                .map(|it| it.loaded.current_revision())
+                .map(|it| it.current_revision())
         } else {
             let upstream = File::open(&RealDisk, &store::database_path(member_dir)).ok();
             upstream.and_then(|file| last_revision(&file).ok().flatten())

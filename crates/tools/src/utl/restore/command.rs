@@ -8,7 +8,8 @@ use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
 use crate::backup_location::BackupLocation;
 use crate::recovery_flags;
 use crate::utl::bump::{self, Bump};
-use crate::utl::stopped_member::OMIT_DAMAGED;
+use crate::utl::stopped_member::{OMIT_DAMAGED, committed_revision};
+use etcd_archive::Target;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -115,11 +116,17 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         }
         None => (file(invocation)?, Vec::new()),
     };
+    // The manual restores to a directory inside the data directory that is to be replaced.
+    let is_latest =
+        matches!(&point, RestorePoint::Archive { wanted, .. } if wanted.target == Target::Latest);
+    let data_dir = std::path::absolute(flags.text("data-dir")).ok();
+    let replaced = (data_dir.filter(|_| is_latest)).map(|it| it.with_file_name("member"));
+    let members = replaced.and_then(|it| committed_revision(&it, &it.join("wal")));
     let restored = restore(RestoreOptions {
         point,
         keys: ReaderKeys::with_defaults(invocation, &variables)?,
         variables,
-        members: Vec::new(),
+        members: Vec::from_iter(members),
         name: flags.text("name"),
         peer_urls: flags.text("initial-advertise-peer-urls"),
         initial_cluster: flags.text("initial-cluster"),
