@@ -418,7 +418,8 @@ pub(super) struct Recover {
     /// it with etcd cluster end-drill
     #[arg(long, conflicts_with = "remove_voters")]
     pub(super) drill: bool,
-    /// On a standby: fail over, and give up these voting members. The list must name all of them
+    /// Give up these voting members, which may still be running: for a standby's failover, or if a
+    /// witness cannot be checked. The list must name all other voting members
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(super) remove_voters: Option<Vec<String>>,
 }

@@ -112,6 +112,27 @@ fn the_password_ends_with_the_last_certificate_of_an_application() {
 }
 
 #[test]
+fn a_restore_undoes_neither_authentication_nor_a_reset_password() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    host.etcd("cert issue db --for json --prefix /db/");
+    let password = || fs::read_to_string(host.path("etc/etcd/clients/db/password")).unwrap();
+    let put = |password: &str| host.etcdctl(&format!("--user db:{} put /db/k 1", password.trim()));
+    let (leaked, snapshot) = (password(), host.path("snapshot.db").display().to_string());
+    host.etcdctl("auth disable");
+    host.etcdctl(&format!("snapshot save {snapshot}"));
+    host.etcdctl("auth enable");
+    host.etcd("cert issue db --for json --reset-password --yes");
+    host.etcd(&format!("cluster restore {snapshot}"));
+    assert!(put(&leaked).contains("authentication failed"));
+    assert_eq!(put(&password()), "OK\n");
+
+    host.etcdctl("auth disable");
+    host.etcd(&format!("cluster restore {snapshot} --again"));
+    assert!(host.etcdctl("auth status").contains("Status: false"));
+}
+
+#[test]
 fn a_revocation_names_a_member_with_its_own_ca_bundle() {
     let (first, second) = (Host::new("a"), Host::new("b"));
     let result = first.etcd(INIT);

@@ -217,8 +217,20 @@ fn a_standby_and_a_drill_of_0_5_0_are_recognized() {
     });
     standby.rejects("cluster recover", "a standby cannot tell a lost site");
     drill.rejects("cluster recover --remove-voters a", "in a drill");
-    restart(&drill);
     let port = drill.client_port;
+    let urls = format!("http://127.0.0.1:{port},http://127.0.0.2:{port}");
+    drill.assign("ETCD_LISTEN_CLIENT_URLS", Some(&urls));
+    restart(&drill);
+    for (address, expected) in [("127.0.0.1", "\"token\""), ("127.0.0.2", "for learner")] {
+        let body = r#"{"name":"reader","password":"secret"}"#;
+        let login = format!(
+            "POST /v3/auth/authenticate HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+             Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let (_, response) = crate::http::exchange(&format!("{address}:{port}"), &login);
+        assert!(response.contains(expected), "{response}");
+    }
     let get = format!("--endpoints 127.0.0.1:{port} --user reader:secret get /k");
     assert_eq!(drill.etcdctl(&get), "/k\ndrill\n");
     assert!(std::net::TcpStream::connect(("127.0.0.1", drill.peer_port)).is_err());
@@ -256,6 +268,28 @@ fn the_drills_of_recorded_releases_end() {
         assert!(host.data_directories()[1].starts_with("member.before-end-drill-"));
         host.rejects("cluster recover", "a standby cannot tell a lost site");
     }
+}
+
+#[test]
+fn a_failover_does_not_bring_back_a_revoked_password() {
+    let (a, b, _) = sites("");
+    a.etcd("cert issue db --for json --prefix /db/");
+    let leaked = fs::read_to_string(a.path("etc/etcd/clients/db/password")).unwrap();
+    put(&a, "1", &b);
+    // Only the log is stale: the host's agent still receives the revocation.
+    b.systemctl("stop etcd.service");
+    let (data, stale) = (b.path("var/lib/etcd/member"), b.path("stale"));
+    let copy = ["-a", data.to_str().unwrap(), stale.to_str().unwrap()];
+    crate::restore::run("cp", &copy);
+    restart(&b);
+    a.etcd("cert revoke db");
+    a.power_off();
+    b.systemctl("stop etcd.service");
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(stale, data).unwrap();
+    b.etcd("cluster recover --remove-voters a");
+    let put = b.etcdctl(&format!("--user db:{} put /db/k 1", leaked.trim()));
+    assert!(put.contains("authentication failed"), "{put}");
 }
 
 /// Through the JSON API, as the application `web`.

@@ -66,4 +66,8 @@ fn the_survivor_takes_new_credentials_without_a_quorum_and_heeds_a_revocation() 
     b.systemctl("stop etcd.service");
     b.systemctl("start --no-block etcd.service");
     b.rejects("cluster recover", "has run on the other host");
+    b.systemctl("stop etcd.service");
+    b.rejects("cluster recover", "with --remove-voters");
+    b.etcd("cluster recover --remove-voters a");
+    assert_eq!(b.etcdctl("get alone --print-value-only"), "1\n");
 }

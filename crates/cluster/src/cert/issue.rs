@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use serde_json::json;
 
-use super::password::{confirm_reset, has_leaked, replacement, revoke, share, verify};
+use super::password::{
+    confirm_reset, has_leaked, new_replacement, replacement, revoke, share, verify,
+};
 use super::permissions;
 use crate::api::{Api, deadline};
 use crate::arguments::{ClientKind, Issue};
@@ -334,7 +336,8 @@ async fn check_password(
     if options.reset_password {
         confirm_reset(host, name, options.yes).await?;
         let replace = async {
-            let password = password(output, true)?;
+            let password = new_replacement(&host.store.state()?, name);
+            output.write(PASSWORD, format!("{password}\n"))?;
             let request = pb::AuthUserChangePasswordRequest {
                 name: name.clone(),
                 password: password.clone(),

@@ -64,7 +64,12 @@ fn revocation_mark(state: &PkiState, name: &str) -> String {
     format!("{:08x}", u32::from_be_bytes(bytes))
 }
 
-/// The known password, if it has replaced the one of the revoked certificates.
+/// A password to replace one that may have leaked.
+pub(super) fn new_replacement(state: &PkiState, name: &str) -> String {
+    format!("{}{}", random_hex(), revocation_mark(state, name))
+}
+
+/// The known password, if it has replaced the one of the revoked certificates, or was reset.
 pub(super) fn replacement<'a>(state: &'a PkiState, name: &str) -> Option<&'a str> {
     let mark = revocation_mark(state, name);
     state.password(name).filter(|it| it.ends_with(&mark))
@@ -77,13 +82,14 @@ pub(super) fn has_leaked(state: &PkiState, name: &str) -> bool {
         && !certificates(state, name).any(|(_, it)| is_valid(it))
 }
 
-/// Replaces the leaked passwords again that a restore has brought back. An application that has
-/// new credentials gets the password of those.
+/// Replaces the leaked passwords again that a restore or a recovery has brought back. An
+/// application that has new credentials gets the password of those.
 pub(crate) async fn revoke_all(host: &Host, state: &PkiState) -> Outcome {
     let all = state.registry.certificates.values();
-    let revoked = all.filter(|it| it.revoked && it.kind == "json");
+    let replaced = all
+        .filter(|it| it.kind == "json" && (it.revoked || replacement(state, &it.name).is_some()));
     let api = Api::new(host, state);
-    for name in BTreeSet::from_iter(revoked.map(|it| &it.name)) {
+    for name in BTreeSet::from_iter(replaced.map(|it| &it.name)) {
         if has_leaked(state, name) {
             revoke(host, state, name).await?;
         } else if let Some(known) = state.password(name)
@@ -128,7 +134,7 @@ pub(super) async fn revoke(host: &Host, state: &PkiState, name: &str) -> Outcome
         return Ok(());
     }
     let replace = async {
-        let password = format!("{}{}", random_hex(), revocation_mark(state, name));
+        let password = new_replacement(state, name);
         change(&api, name, &password).await?;
         share(host, name, &password)?;
         host.announce().await

@@ -57,6 +57,9 @@ pub(crate) struct Details {
     pub(crate) predecessors: Vec<u64>,
     /// Index and term of the old data's last entry when the restored data was staged.
     pub(crate) last_entry: Option<(u64, u64)>,
+    /// Whether the old data is known to have had authentication disabled.
+    #[serde(default)]
+    pub(crate) lacked_auth: bool,
 }
 
 /// What is restored, however the arguments spell it.

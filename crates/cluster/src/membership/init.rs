@@ -333,6 +333,10 @@ async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome {
         return Ok(());
     }
     require_tls_only(&members)?;
+    enable_auth(host, &api).await
+}
+
+pub(crate) async fn enable_auth(host: &Host, api: &Api<'_>) -> Outcome {
     host.step(ENABLE_AUTH, async {
         api.add_user("root", None).await?;
         api.grant_role("root", "root").await?;
@@ -348,7 +352,7 @@ async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome {
 }
 
 /// Fails if a member still serves plaintext clients, which authentication would lock out.
-fn require_tls_only(members: &[ClusterMember]) -> Outcome {
+pub(crate) fn require_tls_only(members: &[ClusterMember]) -> Outcome {
     if let Some(member) = members
         .iter()
         .find(|it| it.client_urls.iter().any(|url| url.starts_with("http://")))

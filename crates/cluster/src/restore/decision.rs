@@ -192,6 +192,7 @@ mod tests {
 
     fn earlier(phase: Phase) -> Earlier {
         let details = Details {
+            lacked_auth: false,
             state: state(5),
             bump_revision: None,
             again: false,

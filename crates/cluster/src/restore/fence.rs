@@ -17,8 +17,8 @@ const TOKEN_MARGIN: Duration = Duration::from_secs(15);
 const TOKEN_POLL: Duration = Duration::from_secs(3);
 /// How long reads of the store must fail before the recovery gives up.
 const OUTAGE_MIN: Duration = Duration::from_secs(20);
-const OVERRIDE: &str =
-    "power off the other host, run systemctl stop etcd.socket etcd here, and repeat this command";
+const OVERRIDE: &str = "power off the other host, run systemctl stop etcd.socket etcd here, and \
+                        repeat this command with --remove-voters and the other member's name";
 
 pub(crate) struct Fence {
     peers: PeerPorts,
@@ -27,11 +27,13 @@ pub(crate) struct Fence {
     revocations: Vec<(String, WitnessCommand)>,
 }
 
+/// `is_named`: the operator has named the other voter with `--remove-voters`.
 pub(crate) async fn plan_fence(
     host: &Host,
     peers: PeerPorts,
     stored: &StoredMember,
     own: &Member,
+    is_named: bool,
 ) -> Outcome<Fence> {
     require_no_quorum(&peers, own).await?;
     let mut fence = Fence {
@@ -48,9 +50,10 @@ pub(crate) async fn plan_fence(
                     "{name} may be serving clients with the witness, which cannot be checked ({error})"
                 );
                 // The other member runs alone exactly when this host is cut off from both it and
-                // the store. Stopping this member is how the operator overrides the check.
-                if !service::is_down(MEMBER).await? {
-                    return Err(format!("{risk}. Repair the connection to the store. To recover without the witness, {OVERRIDE}").into());
+                // the store. A stopped member alone is no override, because operators often stop
+                // it before a recovery.
+                if !is_named || !service::is_down(MEMBER).await? {
+                    return Err(format!("{risk}. This host's member must run, and reach the store. To recover without the witness, {OVERRIDE}").into());
                 }
                 host.report
                     .warn(format!("{risk}: make sure that it is powered off"));

@@ -25,6 +25,7 @@ use crate::host::network::reach;
 use crate::host::restore_journal::{self as journal, Details, Phase, Progress};
 use crate::host::service::{self, MEMBER};
 use crate::host::settings::initial_cluster;
+use crate::membership::init::{enable_auth, require_tls_only};
 use crate::{data, standby};
 use decision::{Earlier, Facts, RestoreVerdict, Wanted, decide};
 use etcd_archive::{Target, local};
@@ -257,6 +258,7 @@ async fn plan_new(
             is_short: false,
             predecessors,
             last_entry: None,
+            lacked_auth: false,
         }),
         previous: completed.map(|earlier| {
             Box::new(Progress {
@@ -508,22 +510,31 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
             && Votes::new(running(&members).await.len(), members.len()).have_quorum()
     {
         host.wait_for(MEMBER).await?;
-        check_restored_rules(host, config).await?;
+        let lacked_auth = progress.details.is_some_and(|it| it.lacked_auth);
+        check_restored_rules(host, config, lacked_auth).await?;
     }
     Ok(())
 }
 
-async fn check_restored_rules(host: &Host, config: &Config) -> Outcome {
+/// Puts back the protections that the restored data is too old to have.
+async fn check_restored_rules(host: &Host, config: &Config, lacked_auth: bool) -> Outcome {
     if let Some(state) = host
         .store
         .load()?
         .filter(|it| host.is_configured(config) && it.own().is_ok())
     {
         host.keep_encryption_required().await?;
-        Box::pin(crate::cert::password::revoke_all(host, &state)).await?;
-        if !Api::new(host, &state).is_auth_enabled().await? {
-            host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
+        let api = Api::new(host, &state);
+        if !api.is_auth_enabled().await? {
+            if lacked_auth || require_tls_only(&api.members().await?).is_err() {
+                host.report.note("authentication is still disabled, so every certificate has full access: enable it with etcd cluster init");
+            } else {
+                enable_auth(host, &api).await?;
+                host.report.note("the restored data had authentication disabled, and may lack your applications' users: repeat etcd cert issue for each");
+            }
         }
+        // A password can only be checked once authentication is enabled.
+        Box::pin(crate::cert::password::revoke_all(host, &state)).await?;
         host.compare_encryption().await?;
     }
     Ok(())

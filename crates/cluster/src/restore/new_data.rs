@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use etcd_base::disk::capacity;
+use etcd_base::disk::{RealDisk, capacity};
 
 use super::members::own_member;
 use super::source::{FoundState, RestoreSource, key_arguments, later_writes, message};
@@ -17,6 +17,7 @@ use etcd_archive::{Target, local};
 use etcd_base::go::HumanBytes;
 use etcd_config::Config;
 use etcd_platform::diagnostic::shell_command;
+use etcd_storage::store::{self, BucketRow};
 use etcd_tools::latest_state::MemberRevision;
 use etcd_tools::recovery_flags;
 use etcd_tools::utl::restore::{DataFormat, RestoreOptions, restore};
@@ -163,6 +164,8 @@ impl Staging {
         revisions::record(host, revision.max(self.seen))?;
         if let Some(details) = &mut progress.details {
             details.last_entry = data::last_entry(config);
+            details.lacked_auth = store::peek(&RealDisk, &config.member.member_dir())
+                .is_ok_and(|old| !old.buckets.iter().any(BucketRow::is_auth_enabled));
             details.is_short = restored.shortfall.is_some();
         }
         if !progress.is_first || restored.others.is_empty() {

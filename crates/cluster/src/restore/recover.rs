@@ -12,6 +12,7 @@ use crate::api::label;
 use crate::arguments::Recover;
 use crate::backup::revisions;
 use crate::backup::{ARCHIVER, TIMER};
+use crate::cert::password::revoke_all;
 use crate::data::others;
 use crate::host::network::reach;
 use crate::host::restore_journal;
@@ -223,6 +224,13 @@ impl Plan for RecoverPlan {
             return Ok(steps.then(async { host.clear_journal(RECOVERY) }));
         }
         steps.then(async { host.clear_journal(standby::STANDBY) });
+        // A revocation reaches the hosts directly, but its new password may be among the lost writes.
+        steps.then(async {
+            match host.store.load()? {
+                Some(state) => Box::pin(revoke_all(host, &state)).await,
+                None => Ok(()),
+            }
+        });
         steps.resume(&progress.units);
         steps.note(
             "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
@@ -378,7 +386,11 @@ async fn plan_copy(
     }
     let mut fence = None;
     if has_witness && earlier.is_none() && !options.drill {
-        fence = Some(Box::pin(plan_fence(host, PeerPorts::new(host, config)?, stored, own)).await?);
+        let (peers, is_named) = (
+            PeerPorts::new(host, config)?,
+            options.remove_voters.is_some(),
+        );
+        fence = Some(Box::pin(plan_fence(host, peers, stored, own, is_named)).await?);
         // The other member may have returned during the wait.
         prove_loss(host, &others, is_counted, Duration::ZERO).await?;
     }
