@@ -293,14 +293,16 @@ pub(crate) fn refusal(config: &Config) -> Option<Refusal> {
         let fix = "mount the old volume there, restore a backup, or replace this member if others have the keys";
         return Some(Refusal::transient(error(text, fix.into())));
     }
-    // The first member of a grown cluster lists only itself, so it has nobody to ask.
+    // The first member of a grown cluster lists only itself, so it has nobody to ask. A member of
+    // `etcd cluster` has such settings only while `init` founds a cluster.
     if record.has_keys
         && record.has_peers
         && !config.cluster.join_existing
+        && !config.is_enrolled()
         && !Expected::of(config).may_name_others()
         && !old.has_database()
-        && matches!(own.read(config), Ok(None))
         && !own.has_database()
+        && !record.is_succeeded_by(&own, record.index, config)
     {
         let text = format!(
             "this unit has served keys from {old_dir} together with other members, but has no data now, and would start a second cluster"

@@ -26,6 +26,9 @@ scenario_backup_unmounted() {
     ! sh_in m1 'systemctl start etcd-backup-now' 120 &>"$work/output" || fail "a snapshot is saved beneath the mount point"
     until_in m1 'journalctl -u etcd-backup-now | grep vanished' || fail "the journal does not name the cause"
     quietly m1 'rm /var/cache/etcd-backup/*; systemctl start etcd-backup-now' 120
+    quietly m1 'mkdir /srv/share; touch /srv/share/NOT_MOUNTED; echo tmpfs /srv/share tmpfs noauto >>/etc/fstab'
+    assert_prints m1 '/srv/share is not mounted' etcd cluster init --backup-to /srv/share
+    quietly m1 'mount /srv/share; etcd cluster init --backup-to /srv/share/etcd' 120
 }
 
 scenario_archive_reboot() {

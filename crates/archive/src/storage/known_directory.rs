@@ -80,14 +80,17 @@ impl KnownDirectory {
 
     /// Fails if backups would begin below a mount point of `/etc/fstab` that is not mounted.
     pub fn check_first_use(&self) -> io::Result<()> {
-        let is_used = self.path.read_dir().is_ok_and(|mut it| it.next().is_some());
+        // The use itself reports a directory that cannot be reached.
+        let (Ok(Err(_)), Ok((real, mount))) = (self.check_archive(), self.resolve()) else {
+            return Ok(());
+        };
         let fstab = fs::read("/etc/fstab").unwrap_or_default();
-        let (real, mount) = self.resolve()?;
         let mut points = mount_points(&fstab);
-        match points.find(|it| !is_used && is_unmounted(&resolved(it), &real, &mount)) {
+        match points.find(|it| is_unmounted(&resolved(it), &real, &mount)) {
             None => Ok(()),
             Some(point) => Err(io::Error::other(format!(
-                "the backups would go to another disk, because {} is not mounted: mount it, or remove it from /etc/fstab",
+                "the backups would go to another disk, because {} is not mounted: mount it, or remove it from /etc/fstab. \
+                 Then restart the service, or repeat the command",
                 escape_controls(point.as_os_str().as_bytes())
             ))),
         }

@@ -18,7 +18,7 @@ use super::plan::Steps;
 use crate::host::service::MEMBER;
 use crate::host::settings::Changes;
 use etcd_archive::Catalog;
-use etcd_archive::storage::{self, KnownDirectory, LocationError, Storage, StorageError};
+use etcd_archive::storage::{self, LocationError, Storage, StorageError};
 use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_pki::{Variables, files, names, random_hex};
@@ -249,25 +249,28 @@ impl Host {
         Ok(catalog.check_writer(is_encrypting)?)
     }
 
-    /// Fails if the present archive of a service has vanished, or an earlier one is not mounted.
+    /// Fails if the present archive of a service has vanished, or another one is not mounted.
     /// Provisioning repeats a set-up unattended, which must not start an archive in a mount point.
     pub(super) async fn require_known_location(&self, state: &str, location: &str) -> Outcome {
         let known = known_archive(&self.path(state), location);
-        if let Some(known) = known.filter(|it| it.is_known()) {
-            let check = if self.archives_to(location)? {
-                KnownDirectory::check_archive
-            } else {
-                KnownDirectory::check_mount
-            };
+        if let Some(known) = known {
+            let is_present = known.is_known() && self.archives_to(location)?;
             // A share may never respond.
-            let checking = tokio::task::spawn_blocking(move || check(&known));
+            let checking = tokio::task::spawn_blocking(move || -> Outcome {
+                let checked = match (known.is_known(), is_present) {
+                    (false, _) => return Ok(known.check_first_use()?),
+                    (true, false) => known.check_mount(),
+                    (true, true) => known.check_archive(),
+                };
+                // With root_squash, only the archiver can tell. A listing shows other errors.
+                Ok(checked.unwrap_or(Ok(()))?)
+            });
             let Ok(checked) = tokio::time::timeout(self.timeout(), checking).await else {
                 return Err(
                     unusable(location, ArchiveAccessError::NoResponse(self.timeout())).into(),
                 );
             };
-            // With root_squash, only the archiver can tell. A listing shows other errors.
-            checked?.unwrap_or(Ok(()))?;
+            checked??;
         }
         Ok(())
     }

@@ -82,9 +82,10 @@ pub(super) fn has_leaked(state: &PkiState, name: &str) -> bool {
         && !certificates(state, name).any(|(_, it)| is_valid(it))
 }
 
-/// Replaces the leaked passwords again that a restore or a recovery has brought back. An
-/// application that has new credentials gets the password of those.
-pub(crate) async fn revoke_all(host: &Host, state: &PkiState) -> Outcome {
+/// Replaces the leaked passwords again that a restore or a recovery has brought back. After a
+/// restore, an application that has new credentials gets the password of those. A recovery rarely
+/// loses a write, so an unknown password is more likely one that an operator has set.
+pub(crate) async fn revoke_all(host: &Host, state: &PkiState, is_restored: bool) -> Outcome {
     let all = state.registry.certificates.values();
     let replaced = all
         .filter(|it| it.kind == "json" && (it.revoked || replacement(state, &it.name).is_some()));
@@ -95,8 +96,16 @@ pub(crate) async fn revoke_all(host: &Host, state: &PkiState) -> Outcome {
         } else if let Some(known) = state.password(name)
             && verify(&api, name, known).await? == Some(false)
         {
-            let what = format!("set the current password of {name} again");
-            host.step(what, change(&api, name, known)).await?;
+            if is_restored {
+                let what = format!("set the current password of {name} again");
+                host.step(what, change(&api, name, known)).await?;
+            } else {
+                host.report.warn(format!(
+                    "{name} does not have the password of its credentials. Unless you have changed it by hand, run etcd cert issue {} \
+                     --for json --reset-password",
+                    shell_word(name)
+                ));
+            }
         }
     }
     Ok(())

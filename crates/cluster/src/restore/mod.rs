@@ -534,7 +534,7 @@ async fn check_restored_rules(host: &Host, config: &Config, lacked_auth: bool) -
             }
         }
         // A password can only be checked once authentication is enabled.
-        Box::pin(crate::cert::password::revoke_all(host, &state)).await?;
+        Box::pin(crate::cert::password::revoke_all(host, &state, true)).await?;
         host.compare_encryption().await?;
     }
     Ok(())

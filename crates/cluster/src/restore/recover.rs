@@ -224,10 +224,10 @@ impl Plan for RecoverPlan {
             return Ok(steps.then(async { host.clear_journal(RECOVERY) }));
         }
         steps.then(async { host.clear_journal(standby::STANDBY) });
-        // A revocation reaches the hosts directly, but its new password may be among the lost writes.
+        // A revocation reaches the hosts directly, but its new password may be a lost write.
         steps.then(async {
             match host.store.load()? {
-                Some(state) => Box::pin(revoke_all(host, &state)).await,
+                Some(state) => Box::pin(revoke_all(host, &state, false)).await,
                 None => Ok(()),
             }
         });

@@ -236,11 +236,11 @@ impl BumpedRevision {
     /// would make members disagree, because the other hosts may have lost their data.
     pub(super) fn require_above(&self, member_dir: &Path) -> Result<(), BoxError> {
         let reached = if Store::exists(&RealDisk, member_dir) {
-            // `peek` reads a database that is in use, and a rescue one that is corrupt.
-            let loaded = store::peek(&RealDisk, member_dir).or_else(|_| {
-                Rescue::open(Arc::new(RealDisk), &store::locate(&RealDisk, member_dir))
-                    .map(|it| it.loaded)
-            });
+            // A rescue reads a database that is corrupt. Of one that is in use, `peek` reads the
+            // compacted revision, which every bump sets.
+            let loaded = Rescue::open(Arc::new(RealDisk), &store::locate(&RealDisk, member_dir))
+                .map(|it| it.loaded)
+                .or_else(|_| store::peek(&RealDisk, member_dir));
             let warn = |error: &_| {
                 log(Line::warn(format!(
                     "the revision in {} is unknown ({error}): if that member was restored before, set --bump-revision to a \
