@@ -130,7 +130,8 @@ assert_drill() {
     ! run m2 systemctl start etcd-backup-now &>/dev/null || fail "the drill is backed up"
     assert_prints m1 'not supported for learner' etcdctl --endpoints "https://$network.12:2379" put /web/state lost
     quietly m2 'systemd-run -u tests etcd gateway start --listen-addr=0.0.0.0:23790 --endpoints=127.0.0.1:2379'
-    until_in m1 "etcdctl --endpoints https://$network.12:23790 get /web/state | grep -x drill" 30 || fail "the gateway does not reach the drill"
+    until_in m1 "set -a; . /etc/etcd/pki/cluster/etcdctl.env; ETCDCTL_ENDPOINTS=https://$network.12:23790; etcdctl get /web/state | grep -x drill" 30 ||
+        fail "the gateway does not reach the drill"
     quietly m2 'systemctl stop tests'
 }
 

@@ -454,7 +454,10 @@ impl Plan for Restoration {
             steps.continue_alone();
         }
         steps.start_member();
-        steps.then(await_member(host, config, planned.clone()));
+        steps.then(async move {
+            let staged = self.progress.borrow().clone();
+            await_member(host, config, staged).await
+        });
         steps.resume(&planned.units);
         steps.then(async move { advance(Phase::Done).await });
         if !planned.is_first || members_of(&planned.cluster)?.len() == 1 {
