@@ -316,6 +316,9 @@ fn a_second_restore_does_not_repeat_the_revisions_of_the_data_that_it_replaces()
     for format in ["native", "go"] {
         let first = format!("restore {root}/saved --format={format} --data-dir={root}/{format}");
         assert!(snapshot_command(&format!("{first} --bump-revision=auto")).0);
+        let member = PathBuf::from(format!("{root}/{format}/member"));
+        let stopped = etcd_tools::utl::committed_revision(&member, &member.join("wal"));
+        assert_eq!(stopped.unwrap().revision, 2_000_000_000);
         let second = |flags: &str| snapshot_command(&format!("{first}/restored {flags}"));
         let advice = "--bump-revision=3999999998 --mark-compacted";
         let (is_restored, text) = second("--bump-revision=auto");

@@ -127,6 +127,28 @@ fn a_restore_undoes_neither_authentication_nor_a_reset_password() {
     assert!(put(&leaked).contains("authentication failed"));
     assert_eq!(put(&password()), "OK\n");
 
+    // A password that an operator has set before the backup stays.
+    let (input, later) = (
+        host.path("input"),
+        host.path("later.db").display().to_string(),
+    );
+    fs::write(&input, "by-hand\n").unwrap();
+    let mut change = host.command(
+        env!("CARGO_BIN_EXE_etcdctl"),
+        "user passwd db --interactive=false",
+    );
+    assert!(
+        change
+            .stdin(fs::File::open(input).unwrap())
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    host.etcdctl(&format!("snapshot save {later}"));
+    host.etcd(&format!("cluster restore {later}"));
+    assert_eq!(put("by-hand"), "OK\n");
+
     host.etcdctl("auth disable");
     host.etcd(&format!("cluster restore {snapshot} --again"));
     assert!(host.etcdctl("auth status").contains("Status: false"));

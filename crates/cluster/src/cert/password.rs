@@ -82,10 +82,14 @@ pub(super) fn has_leaked(state: &PkiState, name: &str) -> bool {
         && !certificates(state, name).any(|(_, it)| is_valid(it))
 }
 
-/// Replaces the leaked passwords again that a restore or a recovery has brought back. After a
-/// restore, an application that has new credentials gets the password of those. A recovery rarely
-/// loses a write, so an unknown password is more likely one that an operator has set.
-pub(crate) async fn revoke_all(host: &Host, state: &PkiState, is_restored: bool) -> Outcome {
+/// Replaces the leaked passwords again that a restore or a recovery has brought back. An
+/// application that has new credentials gets the password of those, if its user `is_reverted`.
+/// Otherwise, an unknown password is more likely one that an operator has set.
+pub(crate) async fn revoke_all(
+    host: &Host,
+    state: &PkiState,
+    is_reverted: impl Fn(&String) -> bool,
+) -> Outcome {
     let all = state.registry.certificates.values();
     let replaced = all
         .filter(|it| it.kind == "json" && (it.revoked || replacement(state, &it.name).is_some()));
@@ -96,7 +100,7 @@ pub(crate) async fn revoke_all(host: &Host, state: &PkiState, is_restored: bool)
         } else if let Some(known) = state.password(name)
             && verify(&api, name, known).await? == Some(false)
         {
-            if is_restored {
+            if is_reverted(name) {
                 let what = format!("set the current password of {name} again");
                 host.step(what, change(&api, name, known)).await?;
             } else {

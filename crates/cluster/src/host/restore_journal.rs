@@ -60,6 +60,9 @@ pub(crate) struct Details {
     /// Whether the old data is known to have had authentication disabled.
     #[serde(default)]
     pub(crate) lacked_auth: bool,
+    /// The users that are known to be the same in the old and the restored data.
+    #[serde(default)]
+    pub(crate) unchanged_users: Vec<String>,
 }
 
 /// What is restored, however the arguments spell it.

@@ -193,6 +193,7 @@ mod tests {
     fn earlier(phase: Phase) -> Earlier {
         let details = Details {
             lacked_auth: false,
+            unchanged_users: Vec::new(),
             state: state(5),
             bump_revision: None,
             again: false,

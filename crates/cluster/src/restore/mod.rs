@@ -259,6 +259,7 @@ async fn plan_new(
             predecessors,
             last_entry: None,
             lacked_auth: false,
+            unchanged_users: Vec::new(),
         }),
         previous: completed.map(|earlier| {
             Box::new(Progress {
@@ -513,14 +514,13 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
             && Votes::new(running(&members).await.len(), members.len()).have_quorum()
     {
         host.wait_for(MEMBER).await?;
-        let lacked_auth = progress.details.is_some_and(|it| it.lacked_auth);
-        check_restored_rules(host, config, lacked_auth).await?;
+        check_restored_rules(host, config, progress.details.as_ref()).await?;
     }
     Ok(())
 }
 
 /// Puts back the protections that the restored data is too old to have.
-async fn check_restored_rules(host: &Host, config: &Config, lacked_auth: bool) -> Outcome {
+async fn check_restored_rules(host: &Host, config: &Config, details: Option<&Details>) -> Outcome {
     if let Some(state) = host
         .store
         .load()?
@@ -529,6 +529,7 @@ async fn check_restored_rules(host: &Host, config: &Config, lacked_auth: bool) -
         host.keep_encryption_required().await?;
         let api = Api::new(host, &state);
         if !api.is_auth_enabled().await? {
+            let lacked_auth = details.is_some_and(|it| it.lacked_auth);
             if lacked_auth || require_tls_only(&api.members().await?).is_err() {
                 host.report.note("authentication is still disabled, so every certificate has full access: enable it with etcd cluster init");
             } else {
@@ -537,7 +538,8 @@ async fn check_restored_rules(host: &Host, config: &Config, lacked_auth: bool) -
             }
         }
         // A password can only be checked once authentication is enabled.
-        Box::pin(crate::cert::password::revoke_all(host, &state, true)).await?;
+        let is_reverted = |name: &_| details.is_none_or(|it| !it.unchanged_users.contains(name));
+        Box::pin(crate::cert::password::revoke_all(host, &state, is_reverted)).await?;
         host.compare_encryption().await?;
     }
     Ok(())

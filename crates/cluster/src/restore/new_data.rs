@@ -1,5 +1,6 @@
 //! Chooses the revision of a restore, and creates its data next to the old.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use etcd_base::disk::{RealDisk, capacity};
@@ -17,7 +18,7 @@ use etcd_archive::{Target, local};
 use etcd_base::go::HumanBytes;
 use etcd_config::Config;
 use etcd_platform::diagnostic::shell_command;
-use etcd_storage::store::{self, BucketRow};
+use etcd_storage::store::{self, Bucket, BucketRow, Loaded};
 use etcd_tools::latest_state::MemberRevision;
 use etcd_tools::recovery_flags;
 use etcd_tools::utl::restore::{DataFormat, RestoreOptions, restore};
@@ -164,8 +165,11 @@ impl Staging {
         revisions::record(host, revision.max(self.seen))?;
         if let Some(details) = &mut progress.details {
             details.last_entry = data::last_entry(config);
-            details.lacked_auth = store::peek(&RealDisk, &config.member.member_dir())
-                .is_ok_and(|old| !old.buckets.iter().any(BucketRow::is_auth_enabled));
+            if let Ok(old) = store::peek(&RealDisk, &config.member.member_dir()) {
+                details.lacked_auth = !old.buckets.iter().any(BucketRow::is_auth_enabled);
+                details.unchanged_users =
+                    equal_users(&old, &store::peek(&RealDisk, &restored.member_dir)?);
+            }
             details.is_short = restored.shortfall.is_some();
         }
         if !progress.is_first || restored.others.is_empty() {
@@ -231,4 +235,19 @@ fn check_bump(options: &Restore, revisions: &RangeInclusive<i64>, seen: i64) -> 
         .into());
     }
     Ok(())
+}
+
+/// The names of the users that have the same password and roles in two databases.
+fn equal_users(one: &Loaded, other: &Loaded) -> Vec<String> {
+    let [one, other] = [one, other].map(|loaded| {
+        let users = loaded
+            .buckets
+            .iter()
+            .filter(|it| it.bucket == Bucket::AuthUsers);
+        BTreeSet::from_iter(users.map(|it| (&it.key, &it.value)))
+    });
+    let names = one
+        .intersection(&other)
+        .map(|(name, _)| String::from_utf8_lossy(name).into());
+    names.collect()
 }

@@ -227,7 +227,7 @@ impl Plan for RecoverPlan {
         // A revocation reaches the hosts directly, but its new password may be a lost write.
         steps.then(async {
             match host.store.load()? {
-                Some(state) => Box::pin(revoke_all(host, &state, false)).await,
+                Some(state) => Box::pin(revoke_all(host, &state, |_| false)).await,
                 None => Ok(()),
             }
         });

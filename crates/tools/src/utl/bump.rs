@@ -253,8 +253,7 @@ impl BumpedRevision {
                 .ok()
                 .map(|it| it.current_revision())
         } else {
-            let upstream = File::open(&RealDisk, &store::database_path(member_dir)).ok();
-            upstream.and_then(|file| last_revision(&file).ok().flatten())
+            upstream_revision(member_dir)
         };
         match self.revision.zip(reached) {
             Some((revision, reached)) if revision.main <= reached => {
@@ -299,6 +298,12 @@ impl BumpedRevision {
 pub fn database_revision(member_dir: &Path) -> Option<i64> {
     let (_, loaded) = Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
     Some(loaded.current_revision())
+}
+
+/// Like [`database_revision`], for a database in upstream's format.
+pub(super) fn upstream_revision(member_dir: &Path) -> Option<i64> {
+    let file = File::open(&RealDisk, &store::database_path(member_dir)).ok()?;
+    last_revision(&file).ok().flatten()
 }
 
 fn warn_of_regression(revision: i64, highest: i64) {

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::bump::{database_revision, upstream_revision};
 use crate::latest_state::MemberRevision;
 use crate::scratch::private_scratch;
 use etcd_archive::Replay;
@@ -79,12 +80,16 @@ struct OpenedDatabase {
 /// `None`: its files cannot be read, which is a common reason for a restore.
 pub(crate) fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
     let metadata = wal::metadata(&RealDisk, wal_dir).ok()?;
-    let (_, loaded) = Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
+    let revision = if Store::exists(&RealDisk, member_dir) {
+        database_revision(member_dir)?
+    } else {
+        upstream_revision(member_dir)?
+    };
     Some(MemberRevision {
         member: "this host's member".to_owned(),
         cluster_id: metadata.cluster_id,
         origin: metadata.origin.map(|origin| origin.cluster_id),
-        revision: loaded.current_revision(),
+        revision,
     })
 }
 
