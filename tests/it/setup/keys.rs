@@ -146,6 +146,7 @@ fn a_restore_undoes_neither_authentication_nor_a_reset_password() {
             .success()
     );
     host.etcdctl(&format!("snapshot save {later}"));
+    host.etcdctl("user grant-role db root");
     host.etcd(&format!("cluster restore {later}"));
     assert_eq!(put("by-hand"), "OK\n");
 

@@ -60,7 +60,7 @@ pub(crate) struct Details {
     /// Whether the old data is known to have had authentication disabled.
     #[serde(default)]
     pub(crate) lacked_auth: bool,
-    /// The users that are known to be the same in the old and the restored data.
+    /// The users that are known to have the same password in the old and the restored data.
     #[serde(default)]
     pub(crate) unchanged_users: Vec<String>,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use etcd_base::disk::{RealDisk, capacity};
+use prost::Message;
 
 use super::members::own_member;
 use super::source::{FoundState, RestoreSource, key_arguments, later_writes, message};
@@ -16,6 +17,7 @@ use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use etcd_archive::{Target, local};
 use etcd_base::go::HumanBytes;
+use etcd_base::pb::authpb::User;
 use etcd_config::Config;
 use etcd_platform::diagnostic::shell_command;
 use etcd_storage::store::{self, Bucket, BucketRow, Loaded};
@@ -32,6 +34,7 @@ pub(crate) struct Staging {
     seen: i64,
     member: Option<MemberRevision>,
     is_running: bool,
+    follows_unfinished: bool,
 }
 
 impl Staging {
@@ -79,6 +82,7 @@ impl Staging {
             seen,
             member,
             is_running,
+            follows_unfinished,
         })
     }
 
@@ -165,7 +169,10 @@ impl Staging {
         revisions::record(host, revision.max(self.seen))?;
         if let Some(details) = &mut progress.details {
             details.last_entry = data::last_entry(config);
-            if let Ok(old) = store::peek(&RealDisk, &config.member.member_dir()) {
+            // The data of an unfinished restore may still lack the protections.
+            if !self.follows_unfinished
+                && let Ok(old) = store::peek(&RealDisk, &config.member.member_dir())
+            {
                 details.lacked_auth = !old.buckets.iter().any(BucketRow::is_auth_enabled);
                 details.unchanged_users =
                     equal_users(&old, &store::peek(&RealDisk, &restored.member_dir)?);
@@ -237,14 +244,16 @@ fn check_bump(options: &Restore, revisions: &RangeInclusive<i64>, seen: i64) -> 
     Ok(())
 }
 
-/// The names of the users that have the same password and roles in two databases.
+/// The names of the users that have the same password in two databases.
 fn equal_users(one: &Loaded, other: &Loaded) -> Vec<String> {
     let [one, other] = [one, other].map(|loaded| {
         let users = loaded
             .buckets
             .iter()
             .filter(|it| it.bucket == Bucket::AuthUsers);
-        BTreeSet::from_iter(users.map(|it| (&it.key, &it.value)))
+        BTreeSet::from_iter(
+            users.filter_map(|it| Some((&it.key, User::decode(&*it.value).ok()?.password))),
+        )
     });
     let names = one
         .intersection(&other)
