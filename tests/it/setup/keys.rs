@@ -147,12 +147,38 @@ fn a_restore_undoes_neither_authentication_nor_a_reset_password() {
     );
     host.etcdctl(&format!("snapshot save {later}"));
     host.etcdctl("user grant-role db root");
+    // An interrupted restore has left the old data in place.
+    let stopped = host.killed_after(&format!("cluster restore {later}"), |_| true);
+    assert_eq!(stopped, None);
     host.etcd(&format!("cluster restore {later}"));
     assert_eq!(put("by-hand"), "OK\n");
 
     host.etcdctl("auth disable");
     host.etcd(&format!("cluster restore {snapshot} --again"));
     assert!(host.etcdctl("auth status").contains("Status: false"));
+}
+
+#[test]
+fn a_restore_that_never_had_a_quorum_does_not_weaken_the_next() {
+    let (first, second) = (Host::new("a"), Host::new("b"));
+    let result = first.etcd(INIT);
+    second.etcd(&format!(
+        "cluster join {} --address 127.0.0.1",
+        token(&result)
+    ));
+    first.etcd("cert issue db --for json --prefix /db/");
+    let password = || fs::read_to_string(first.path("etc/etcd/clients/db/password")).unwrap();
+    let put = |password: &str| first.etcdctl(&format!("--user db:{} put /db/k 1", password.trim()));
+    let (leaked, snapshot) = (password(), first.path("snapshot.db").display().to_string());
+    first.etcdctl("auth disable");
+    first.etcdctl(&format!("snapshot save {snapshot}"));
+    first.etcdctl("auth enable");
+    first.etcd("cert issue db --for json --reset-password --yes");
+    second.power_off();
+    first.etcd(&format!("cluster restore {snapshot}"));
+    first.etcd(&format!("cluster restore {snapshot} --alone"));
+    assert!(put(&leaked).contains("authentication failed"));
+    assert_eq!(put(&password()), "OK\n");
 }
 
 #[test]

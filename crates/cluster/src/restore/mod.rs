@@ -285,7 +285,7 @@ async fn plan_new(
         options,
         (source, found),
         member,
-        unfinished.is_some(),
+        unfinished.map(|earlier| earlier.phase),
     )
     .await?;
     Ok((progress, Work::New(Box::new(staging))))

@@ -12,7 +12,7 @@ use super::staging::{clear, is_staged, staging};
 use crate::arguments::Restore;
 use crate::backup::revisions;
 use crate::data;
-use crate::host::restore_journal::Progress;
+use crate::host::restore_journal::{Phase, Progress};
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use etcd_archive::{Target, local};
@@ -34,7 +34,8 @@ pub(crate) struct Staging {
     seen: i64,
     member: Option<MemberRevision>,
     is_running: bool,
-    follows_unfinished: bool,
+    /// How far an unfinished restore before this one has got.
+    unfinished: Option<Phase>,
 }
 
 impl Staging {
@@ -44,13 +45,13 @@ impl Staging {
         options: Restore,
         (source, found): (RestoreSource, FoundState),
         member: Option<MemberRevision>,
-        follows_unfinished: bool,
+        unfinished: Option<Phase>,
     ) -> Outcome<Self> {
         check_space(config, found.bytes)?;
         let mut seen = match &member {
             Some(member) => member.revision,
             // An unfinished restore has recorded a revision that no client has seen.
-            None if follows_unfinished => 0,
+            None if unfinished.is_some() => 0,
             // Add one, because clients may have written since the revision was recorded.
             None => revisions::recorded(host)?
                 .map(|start| start.saturating_add(1))
@@ -82,7 +83,7 @@ impl Staging {
             seen,
             member,
             is_running,
-            follows_unfinished,
+            unfinished,
         })
     }
 
@@ -169,9 +170,11 @@ impl Staging {
         revisions::record(host, revision.max(self.seen))?;
         if let Some(details) = &mut progress.details {
             details.last_entry = data::last_entry(config);
-            // The data of an unfinished restore may still lack the protections.
-            if !self.follows_unfinished
-                && let Ok(old) = store::peek(&RealDisk, &config.member.member_dir())
+            // Restored data gets its protections at the end of a restore that has a quorum. Its
+            // entries have the first term until then.
+            let is_unprotected = self.unfinished >= Some(Phase::Vacated)
+                || details.last_entry.is_some_and(|(_, term)| term <= 1);
+            if !is_unprotected && let Ok(old) = store::peek(&RealDisk, &config.member.member_dir())
             {
                 details.lacked_auth = !old.buckets.iter().any(BucketRow::is_auth_enabled);
                 details.unchanged_users =
