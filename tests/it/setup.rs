@@ -109,10 +109,8 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
     d.converges(&format!("{join} --replace b"));
     assert_eq!(voters(&d), "a c d");
 
-    assert!(c.path("run/data.json").exists());
     c.converges("cluster leave");
     assert_eq!(voters(&d), "a d");
-    assert!(!c.path("run/data.json").exists());
     assert!(
         !c.path("etc/etcd/pki/cluster").exists()
             && c.data_directories()[1].starts_with("member.before-leave-")

@@ -44,8 +44,10 @@ scenario_life_cycle() {
     follow m4 "cluster replace" "$(with_token)"
     assert_sample "cluster replace"
     assert_voters "m1 m3 m4"
+    run m4 test -e /var/lib/etcd-units/etcd/data.json
     follow m4 "cluster leave"
     assert_voters "m1 m3"
+    run m4 test ! -e /var/lib/etcd-units/etcd/data.json
     follow m1 "cluster invite"
     follow m4 "cluster join" "$(with_token)"
     assert_sample "cluster join"
