@@ -3,8 +3,14 @@
 
 settings_file=/etc/etcd/config/etcd.conf
 
+# assign_in NUMBER FILE ASSIGNMENT…: replaces earlier assignments, because a member warns of a variable that is set twice.
+assign_in() {
+    local assignment
+    for assignment in "${@:3}"; do sh_in "m$1" "sed -i '/^${assignment%%=*}=/d' $2; cat >>$2" <<<"$assignment"; done
+}
+
 # assign NUMBER ASSIGNMENT…
-assign() { printf '%s\n' "${@:2}" | sh_in "m$1" "cat >>$settings_file"; }
+assign() { assign_in "$1" "$settings_file" "${@:2}"; }
 
 static_list() { echo "m1=http://$network.11:2380,m2=http://$network.12:2380,m3=http://$network.13:2380"; }
 
@@ -52,7 +58,7 @@ take_advice() {
     mapfile -t steps < <(grep -oP '`[^`]+`( in /[^ ,;]*\w)?' "$work/status")
     for step in "${steps[@]}"; do
         if [[ $step =~ ^\`(.*)\`\ in\ (.*)$ ]]; then
-            sh_in "m$1" "cat >>${BASH_REMATCH[2]}" <<<"${BASH_REMATCH[1]}"
+            assign_in "$1" "${BASH_REMATCH[2]}" "${BASH_REMATCH[1]}"
         else
             quietly "m$1" "${step//\`/}" 60
         fi
@@ -100,13 +106,12 @@ scenario_mistake_peer_urls() {
     at_once 'systemctl stop etcd; rm -r /var/lib/etcd/member' 1 2 3
     local number
     for number in 1 2 3; do static_settings $number; done
-    for number in 1 2; do assign $number "ETCD_INITIAL_CLUSTER=$(static_list | sed 's/13:2380/13:2830/')"; done
     assign 1 "ETCD_INITIAL_CLUSTER=$(static_list | sed 's/12:2380/12:2830/')"
     restart 1
     assert_diagnosis 1 warning 'm[23] refuses connections'
 
     # One typo is corrected before there is a quorum.
-    sh_in m1 "sed -i '\$d' $settings_file"
+    for number in 1 2; do assign $number "ETCD_INITIAL_CLUSTER=$(static_list | sed 's/13:2380/13:2830/')"; done
     restart 1 2
     assert_diagnosis 2 warning 'm1 at .* belongs to another cluster'
     assert_diagnosis 1 warning 'initial-cluster has changed since the first start'
