@@ -97,7 +97,7 @@ assert_put_archived() {
 }
 
 set_up_own_archiver() {
-    local before index="$as_operator; etcdctl endpoint status -w fields | grep RaftIndex" first_index
+    local before index="$as_operator; etcdctl endpoint status -w fields | grep RaftIndex | tr -dc 0-9" first_index
     first_index=$(sh_in m1 "$index")
     before=$(archiver_state)
     quietly m1 "$archiver_setup --backup-to /srv/archive --dry-run" 120
@@ -109,7 +109,8 @@ set_up_own_archiver() {
     assert_eq "$(run m1 find /var/lib/etcd-archiver/queue/ -mindepth 2)" "" "the queue after a failed set-up"
 
     quietly m1 "$archiver_setup --backup-to /srv/archive" 300
-    assert_eq "$(sh_in m1 "$index")" "$first_index" "the member's log after the set-up"
+    # Each of the two archivers has asked once whether encryption is required.
+    assert_eq "$(sh_in m1 "$index")" $((first_index + 2)) "the member's log after the set-up"
     assert_eq "$(run m1 stat -c %U:%a /etc/etcd/backup.conf)" root:600 "the settings"
     assert_eq "$(property ActiveState etcd-archiver-verify.timer)" active "the timer"
     assert_put_archived first
