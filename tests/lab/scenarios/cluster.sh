@@ -139,10 +139,10 @@ scenario_two_years_off() {
         add_disk m$number
         new_machine $number
         install_from_debian m$number libfaketime
-        sh_in m$number 'cd /etc/systemd/system; install -d etcd{,-pki}.service.d
+        sh_in m$number 'cd /etc/systemd/system; install -d etcd{,-pki,-settings@}.service.d
             printf "%s\n" "LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1)" FAKETIME=-730d DONT_FAKE_MONOTONIC=1 \
                 FAKETIME_DISABLE_SHM=1 >/etc/past
-            printf "[Service]\nEnvironmentFile=-/etc/past\n" | tee etcd{,-pki}.service.d/past.conf >/dev/null; systemctl daemon-reload'
+            printf "[Service]\nEnvironmentFile=-/etc/past\n" | tee etcd{,-pki,-settings@}.service.d/past.conf >/dev/null; systemctl daemon-reload'
     done
     follow m1 "cluster init" "1i $past"
     together "cluster join" "$(with_token); 1i $past" 2 3
