@@ -325,9 +325,8 @@ set_up_node_archivers() {
     assert_eq "$(archive_timelines | wc -w)" 1 "timelines of three archivers"
 }
 
-# A sed script that puts the host's own archive in place of the example.
-# shellcheck disable=SC2016
-own_archive='s|s3://bucket/etcd|"$(. /etc/etcd/backup.conf \&\& echo "$ETCD_BACKUP_TO")"|'
+# follow_with_settings NUMBER NAME [SED-SCRIPT]: like follow_upstream, and after the step that loads the archiver's settings.
+follow_with_settings() { follow_upstream "$1" "$2" "1i $(guide "upstream settings")"$'\n'"${3:-}"; }
 
 team_objects() { sh_in m1 "$admin -n team3 get deployments,replicasets,secrets -o jsonpath='{.items[*].metadata.uid}'"; }
 
@@ -340,9 +339,9 @@ restore_team_namespace() {
     quietly m1 "$admin delete namespace team3 --wait=false"
     until_in m1 "$admin get namespace team3 2>&1 | grep NotFound" || fail "the namespace is not deleted"
     await_archived 2
-    follow_upstream 2 history "$own_archive"
+    follow_with_settings 2 history
     grep -q 'delete  "/registry/namespaces/team3"' "$work/guide.log" || fail "the history lacks the deletion: $(<"$work/guide.log")"
-    follow_upstream 2 undelete "$own_archive; s/^etcdctl restore/& --yes/"
+    follow_with_settings 2 undelete "s/^etcdctl restore/& --yes/"
     for number in 1 2 3; do until_in m$number 'pgrep -x kube-controller' 120 || fail "the controllers do not return on m$number"; done
     sleep 30
     assert_eq "$(team_objects)" "$objects" "the objects of the restored namespace"
@@ -397,7 +396,7 @@ upgrade_and_migrate_nodes() {
     done
     assert_prints m1 Rust bash -c '/proc/$(pgrep -x etcd)/exe --version'
     assert_timelines "$timelines"
-    follow_upstream 3 undelete "$own_archive; s|--undelete [^ ]*|--prefix /app/ --at '$at' --yes|"
+    follow_with_settings 3 undelete "s|--undelete [^ ]*|--prefix /app/ --at '$at' --yes|"
     assert_eq "$(sh_in m1 "$as_archiver; etcdctl get --prefix /app/ --print-value-only" | xargs)" "1 $marker" "the restored prefix"
     until_in m1 "$admin create configmap migrated" 400 || fail "the API server accepts no writes after the migration"
 }
