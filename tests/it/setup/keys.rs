@@ -160,12 +160,7 @@ fn a_restore_undoes_neither_authentication_nor_a_reset_password() {
 
 #[test]
 fn a_restore_that_never_had_a_quorum_does_not_weaken_the_next() {
-    let (first, second) = (Host::new("a"), Host::new("b"));
-    let result = first.etcd(INIT);
-    second.etcd(&format!(
-        "cluster join {} --address 127.0.0.1",
-        token(&result)
-    ));
+    let (first, second) = pair();
     first.etcd("cert issue db --for json --prefix /db/");
     let password = || fs::read_to_string(first.path("etc/etcd/clients/db/password")).unwrap();
     let put = |password: &str| first.etcdctl(&format!("--user db:{} put /db/k 1", password.trim()));
@@ -179,6 +174,89 @@ fn a_restore_that_never_had_a_quorum_does_not_weaken_the_next() {
     first.etcd(&format!("cluster restore {snapshot} --alone"));
     assert!(put(&leaked).contains("authentication failed"));
     assert_eq!(put(&password()), "OK\n");
+}
+
+/// Saves a snapshot in which authentication is disabled, and returns the command that restores it.
+fn open_backup(host: &Host, name: &str) -> String {
+    let snapshot = host.path(name).display().to_string();
+    host.etcdctl("auth disable");
+    host.etcdctl(&format!("snapshot save {snapshot}"));
+    host.etcdctl("auth enable");
+    format!("cluster restore {snapshot}")
+}
+
+fn has_auth(host: &Host) -> bool {
+    let status = host.etcdctl("auth status");
+    assert!(status.contains("Status: "), "{status}");
+    status.contains("Status: true")
+}
+
+fn pair() -> (Host, Host) {
+    let (first, second) = (Host::new("a"), Host::new("b"));
+    let token = token(&first.etcd(INIT)).to_owned();
+    second.etcd(&format!("cluster join {token} --address 127.0.0.1"));
+    (first, second)
+}
+
+#[test]
+fn interrupted_restores_do_not_weaken_the_next() {
+    for again in [" --again", ""] {
+        let host = Host::new("a");
+        host.etcd(INIT);
+        let [restore, other] = ["one.db", "other.db"].map(|name| open_backup(&host, name));
+        host.killed_after(&restore, |step| step.contains("start etcd.service"));
+        host.wait_ready();
+        assert!(!has_auth(&host));
+        assert_eq!(host.killed_after(&other, |_| true), None);
+        host.etcd(&format!("{restore}{again}"));
+        assert!(has_auth(&host), "{restore}{again}");
+
+        host.etcdctl("auth disable");
+        host.etcd(&restore);
+        host.etcd(&other);
+        assert!(!has_auth(&host), "{restore}{again}");
+    }
+}
+
+#[test]
+fn the_last_host_of_a_restore_does_not_succeed_without_a_quorum() {
+    let (first, second) = pair();
+    let restore = open_backup(&first, "snapshot.db");
+    second.systemctl("stop etcd.service");
+    let restored = first.etcd(&restore);
+    let printed = &restored["command"].as_str().unwrap()["etcd ".len()..];
+    first.systemctl("stop etcd.service");
+    let output = second.run(&format!("{printed} --timeout 5s"));
+    assert!(!output.status.success(), "{}", text(&output));
+    first.systemctl("start --no-block etcd.service");
+    second.etcd(printed);
+    assert!(has_auth(&second));
+}
+
+#[test]
+fn a_restore_that_another_host_did_not_finish_does_not_weaken_the_next() {
+    let (first, second) = pair();
+    let restore = open_backup(&first, "snapshot.db");
+    second.systemctl("stop etcd.service");
+    let restored = first.etcd(&restore);
+    let printed = &restored["command"].as_str().unwrap()["etcd ".len()..];
+    second.killed_after(printed, |step| step.contains("start etcd.service"));
+    first.wait_ready();
+    assert!(!has_auth(&first));
+    second.power_off();
+    first.etcd(&format!("{restore} --alone"));
+    assert!(has_auth(&first));
+}
+
+#[test]
+fn a_restore_that_never_had_a_quorum_keeps_the_choice_of_no_authentication() {
+    let (first, second) = pair();
+    let restore = open_backup(&first, "snapshot.db");
+    first.etcdctl("auth disable");
+    second.power_off();
+    first.etcd(&restore);
+    first.etcd(&format!("{restore} --alone"));
+    assert!(!has_auth(&first));
 }
 
 #[test]

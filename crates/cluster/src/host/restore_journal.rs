@@ -3,6 +3,8 @@
 //!
 //! Entries of earlier releases lack [`Progress::details`] and [`Progress::previous`].
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Host, Outcome};
@@ -57,12 +59,25 @@ pub(crate) struct Details {
     pub(crate) predecessors: Vec<u64>,
     /// Index and term of the old data's last entry when the restored data was staged.
     pub(crate) last_entry: Option<(u64, u64)>,
-    /// Whether the old data is known to have had authentication disabled.
     #[serde(default)]
-    pub(crate) lacked_auth: bool,
-    /// The users that are known to have the same password in the old and the restored data.
-    #[serde(default)]
-    pub(crate) unchanged_users: Vec<String>,
+    pub(crate) access: RestoredAccess,
+}
+
+/// The ways into the restored data.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct RestoredAccess {
+    /// Those that the old data had too.
+    pub(crate) kept: BTreeSet<Access>,
+    /// The others, until this host has checked them.
+    pub(crate) unchecked: BTreeSet<Access>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Access {
+    /// Authentication is disabled.
+    Open,
+    /// The fingerprint is the SHA-256 of the salted hash, so it is useless for guessing.
+    Password { user: String, fingerprint: String },
 }
 
 /// What is restored, however the arguments spell it.
@@ -86,6 +101,10 @@ impl Progress {
         self.details
             .as_ref()
             .is_some_and(|details| details.is_short)
+    }
+
+    pub(crate) fn access(&self) -> Option<&RestoredAccess> {
+        self.details.as_ref().map(|details| &details.access)
     }
 
     /// The last restore that has replaced the data: this one, or the one before it.

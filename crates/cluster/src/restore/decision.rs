@@ -177,6 +177,7 @@ mod tests {
         LookUp, New, RejectMovedTime, RejectStoppedOthers, Repeat, Resume,
     };
     use super::*;
+    use crate::host::restore_journal::RestoredAccess;
     use crate::host::restore_journal::{Details, Point};
 
     fn at(second: i64) -> Timestamp {
@@ -192,8 +193,7 @@ mod tests {
 
     fn earlier(phase: Phase) -> Earlier {
         let details = Details {
-            lacked_auth: false,
-            unchanged_users: Vec::new(),
+            access: RestoredAccess::default(),
             state: state(5),
             bump_revision: None,
             again: false,

@@ -4,6 +4,7 @@
 //! which the member's data already comes changes no data, unless it has `--again`. [`decide`] has
 //! the rules.
 
+mod access;
 mod decision;
 pub(crate) mod drill;
 mod fence;
@@ -15,17 +16,16 @@ mod staging;
 
 use std::cell::RefCell;
 
-use super::api::{Api, label};
+use super::api::label;
 use super::arguments::Restore;
 use super::backup::{ARCHIVER, TIMER};
 use super::host::{Host, Outcome};
 use super::plan::{Plan, Steps};
 use crate::backup::revisions;
 use crate::host::network::reach;
-use crate::host::restore_journal::{self as journal, Details, Phase, Progress};
+use crate::host::restore_journal::{self as journal, Details, Phase, Progress, RestoredAccess};
 use crate::host::service::{self, MEMBER};
 use crate::host::settings::initial_cluster;
-use crate::membership::init::{enable_auth, require_tls_only};
 use crate::{data, standby};
 use decision::{Earlier, Facts, RestoreVerdict, Wanted, decide};
 use etcd_archive::{Target, local};
@@ -258,8 +258,7 @@ async fn plan_new(
             is_short: false,
             predecessors,
             last_entry: None,
-            lacked_auth: false,
-            unchanged_users: Vec::new(),
+            access: RestoredAccess::default(),
         }),
         previous: completed.map(|earlier| {
             Box::new(Progress {
@@ -285,7 +284,7 @@ async fn plan_new(
         options,
         (source, found),
         member,
-        unfinished.map(|earlier| earlier.phase),
+        unfinished.is_some(),
     )
     .await?;
     Ok((progress, Work::New(Box::new(staging))))
@@ -412,6 +411,11 @@ impl Plan for Restoration {
                 }
                 steps.resume(units);
                 steps.then(async { journal::abandon(host) });
+                // The restore may have been interrupted, and then abandoned for another one.
+                if is_alone && planned.access().is_some_and(|it| !it.unchecked.is_empty()) {
+                    steps.then(self.protect(host));
+                    steps.then(async move { advance(Phase::Done).await });
+                }
                 return self.conclude(steps, 0);
             }
             Work::New(staging) => {
@@ -457,7 +461,10 @@ impl Plan for Restoration {
         steps.start_member();
         steps.then(async move {
             let staged = self.progress.borrow().clone();
-            await_member(host, config, staged).await
+            if await_member(host, config, staged).await? {
+                self.protect(host).await?;
+            }
+            Ok(())
         });
         steps.resume(&planned.units);
         steps.then(async move { advance(Phase::Done).await });
@@ -472,6 +479,15 @@ impl Plan for Restoration {
 }
 
 impl Restoration {
+    async fn protect(&self, host: &Host) -> Outcome {
+        let restored = self.progress.borrow().access().cloned().unwrap_or_default();
+        access::protect(host, &self.config, &restored.kept).await?;
+        if let Some(details) = &mut self.progress.borrow_mut().details {
+            details.access.unchecked.clear();
+        }
+        Ok(())
+    }
+
     fn conclude<'a>(&'a self, steps: &mut Steps<'a>, token_uses: usize) -> Outcome {
         let host = steps.host;
         steps.conclude(async {
@@ -499,8 +515,8 @@ impl Restoration {
 }
 
 /// Waits for the member to start. Readiness needs a quorum, so it is awaited only once enough
-/// members have been restored.
-async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outcome {
+/// members have been restored. Returns whether the member is ready.
+async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outcome<bool> {
     let (members, own) = (
         members_of(&progress.cluster)?,
         own_member(config, &progress)?,
@@ -509,38 +525,13 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
     while members.len() > 1 && reach(&own.peer_urls).await.is_err() {
         host.check_start(MEMBER, &mut wait).await?;
     }
-    if members.len() == 1
+    // No later host would put the protections back, so the last one must not end without a quorum.
+    let is_last = members.len() == if progress.is_first { 1 } else { 2 };
+    let is_due = is_last
         || !progress.is_first
-            && Votes::new(running(&members).await.len(), members.len()).have_quorum()
-    {
+            && Votes::new(running(&members).await.len(), members.len()).have_quorum();
+    if is_due {
         host.wait_for(MEMBER).await?;
-        check_restored_rules(host, config, progress.details.as_ref()).await?;
     }
-    Ok(())
-}
-
-/// Puts back the protections that the restored data is too old to have.
-async fn check_restored_rules(host: &Host, config: &Config, details: Option<&Details>) -> Outcome {
-    if let Some(state) = host
-        .store
-        .load()?
-        .filter(|it| host.is_configured(config) && it.own().is_ok())
-    {
-        host.keep_encryption_required().await?;
-        let api = Api::new(host, &state);
-        if !api.is_auth_enabled().await? {
-            let lacked_auth = details.is_some_and(|it| it.lacked_auth);
-            if lacked_auth || require_tls_only(&api.members().await?).is_err() {
-                host.report.note("authentication is still disabled, so every certificate has full access: enable it with etcd cluster init");
-            } else {
-                enable_auth(host, &api).await?;
-                host.report.note("the restored data had authentication disabled, and may lack your applications' users: repeat etcd cert issue for each");
-            }
-        }
-        // A password can only be checked once authentication is enabled.
-        let is_reverted = |name: &_| details.is_none_or(|it| !it.unchanged_users.contains(name));
-        Box::pin(crate::cert::password::revoke_all(host, &state, is_reverted)).await?;
-        host.compare_encryption().await?;
-    }
-    Ok(())
+    Ok(is_due)
 }

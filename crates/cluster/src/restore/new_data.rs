@@ -1,26 +1,24 @@
 //! Chooses the revision of a restore, and creates its data next to the old.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use etcd_base::disk::{RealDisk, capacity};
-use prost::Message;
 
+use super::access;
 use super::members::own_member;
 use super::source::{FoundState, RestoreSource, key_arguments, later_writes, message};
 use super::staging::{clear, is_staged, staging};
 use crate::arguments::Restore;
 use crate::backup::revisions;
 use crate::data;
-use crate::host::restore_journal::{Phase, Progress};
+use crate::host::restore_journal::Progress;
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use etcd_archive::{Target, local};
 use etcd_base::go::HumanBytes;
-use etcd_base::pb::authpb::User;
 use etcd_config::Config;
 use etcd_platform::diagnostic::shell_command;
-use etcd_storage::store::{self, Bucket, BucketRow, Loaded};
+use etcd_storage::store;
 use etcd_tools::latest_state::MemberRevision;
 use etcd_tools::recovery_flags;
 use etcd_tools::utl::restore::{DataFormat, RestoreOptions, restore};
@@ -34,8 +32,6 @@ pub(crate) struct Staging {
     seen: i64,
     member: Option<MemberRevision>,
     is_running: bool,
-    /// How far an unfinished restore before this one has got.
-    unfinished: Option<Phase>,
 }
 
 impl Staging {
@@ -45,13 +41,13 @@ impl Staging {
         options: Restore,
         (source, found): (RestoreSource, FoundState),
         member: Option<MemberRevision>,
-        unfinished: Option<Phase>,
+        follows_unfinished: bool,
     ) -> Outcome<Self> {
         check_space(config, found.bytes)?;
         let mut seen = match &member {
             Some(member) => member.revision,
             // An unfinished restore has recorded a revision that no client has seen.
-            None if unfinished.is_some() => 0,
+            None if follows_unfinished => 0,
             // Add one, because clients may have written since the revision was recorded.
             None => revisions::recorded(host)?
                 .map(|start| start.saturating_add(1))
@@ -83,7 +79,6 @@ impl Staging {
             seen,
             member,
             is_running,
-            unfinished,
         })
     }
 
@@ -170,16 +165,12 @@ impl Staging {
         revisions::record(host, revision.max(self.seen))?;
         if let Some(details) = &mut progress.details {
             details.last_entry = data::last_entry(config);
-            // Restored data gets its protections at the end of a restore that has a quorum. Its
-            // entries have the first term until then.
-            let is_unprotected = self.unfinished >= Some(Phase::Vacated)
-                || details.last_entry.is_some_and(|(_, term)| term <= 1);
-            if !is_unprotected && let Ok(old) = store::peek(&RealDisk, &config.member.member_dir())
-            {
-                details.lacked_auth = !old.buckets.iter().any(BucketRow::is_auth_enabled);
-                details.unchanged_users =
-                    equal_users(&old, &store::peek(&RealDisk, &restored.member_dir)?);
-            }
+            let old = store::peek(&RealDisk, &config.member.member_dir()).ok();
+            details.access = access::compare(
+                &store::peek(&RealDisk, &restored.member_dir)?.buckets,
+                old.as_ref().map(|it| &*it.buckets),
+                progress.previous.as_deref().and_then(Progress::access),
+            );
             details.is_short = restored.shortfall.is_some();
         }
         if !progress.is_first || restored.others.is_empty() {
@@ -245,21 +236,4 @@ fn check_bump(options: &Restore, revisions: &RangeInclusive<i64>, seen: i64) -> 
         .into());
     }
     Ok(())
-}
-
-/// The names of the users that have the same password in two databases.
-fn equal_users(one: &Loaded, other: &Loaded) -> Vec<String> {
-    let [one, other] = [one, other].map(|loaded| {
-        let users = loaded
-            .buckets
-            .iter()
-            .filter(|it| it.bucket == Bucket::AuthUsers);
-        BTreeSet::from_iter(
-            users.filter_map(|it| Some((&it.key, User::decode(&*it.value).ok()?.password))),
-        )
-    });
-    let names = one
-        .intersection(&other)
-        .map(|(name, _)| String::from_utf8_lossy(name).into());
-    names.collect()
 }
