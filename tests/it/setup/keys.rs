@@ -260,6 +260,54 @@ fn a_restore_that_never_had_a_quorum_keeps_the_choice_of_no_authentication() {
 }
 
 #[test]
+fn a_single_member_with_a_token_gets_its_protections() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    let restore = open_backup(&host, "snapshot.db");
+    let cluster = &host.etcd(&format!("{restore} --dry-run"))["initial_cluster"];
+    host.etcd(&format!(
+        "{restore} --initial-cluster {cluster} --initial-cluster-token own"
+    ));
+    assert!(has_auth(&host));
+}
+
+#[test]
+fn a_repeated_restore_keeps_a_later_choice_of_no_authentication() {
+    let (first, second) = pair();
+    let restore = open_backup(&first, "snapshot.db");
+    second.systemctl("stop etcd.service");
+    let restored = first.etcd(&restore);
+    second.etcd(&restored["command"].as_str().unwrap()["etcd ".len()..]);
+    second.etcd("cluster leave");
+    first.etcdctl("auth disable");
+    first.etcd(&restore);
+    assert!(!has_auth(&first));
+}
+
+#[test]
+fn a_restore_by_etcdutl_that_never_served_does_not_weaken_the_next() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    let restore = open_backup(&host, "snapshot.db");
+    let planned = host.etcd(&format!("{restore} --dry-run"));
+    let cluster = planned["initial_cluster"].as_str().unwrap();
+    host.systemctl("stop etcd.service");
+    let data = host.path("var/lib/etcd");
+    fs::remove_dir_all(&data).unwrap();
+    let arguments = format!(
+        "snapshot restore {} --data-dir {} --name a --initial-cluster {cluster} --initial-advertise-peer-urls {}",
+        host.path("snapshot.db").display(),
+        data.display(),
+        &cluster["a=".len()..]
+    );
+    let mut etcdutl = host.command(env!("CARGO_BIN_EXE_etcdutl"), &arguments);
+    let output = etcdutl.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    host.etcd(&restore);
+    assert!(has_auth(&host));
+}
+
+#[test]
 fn a_revocation_names_a_member_with_its_own_ca_bundle() {
     let (first, second) = (Host::new("a"), Host::new("b"));
     let result = first.etcd(INIT);

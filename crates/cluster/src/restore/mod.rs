@@ -396,10 +396,19 @@ impl Plan for Restoration {
                 } else {
                     "pass --again"
                 };
-                host.report.line(format_args!(
-                    "Nothing was changed: this was restored at {time}. To roll back once more, {how}."
-                ));
                 let is_alone = others(config).is_empty();
+                // The restore may have been interrupted, and then abandoned for another one.
+                let is_unchecked = is_alone
+                    && is_last(&planned)?
+                    && planned.access().is_some_and(|it| !it.unchecked.is_empty());
+                let what = if is_unchecked {
+                    "The data is kept"
+                } else {
+                    "Nothing was changed"
+                };
+                host.report.line(format_args!(
+                    "{what}: this was restored at {time}. To roll back once more, {how}."
+                ));
                 // A member that was not stopped by `--prepare` stays stopped, because the other
                 // members may have recovered without it.
                 if is_alone || host.read_journal::<()>(PREPARED)?.is_some() {
@@ -411,8 +420,7 @@ impl Plan for Restoration {
                 }
                 steps.resume(units);
                 steps.then(async { journal::abandon(host) });
-                // The restore may have been interrupted, and then abandoned for another one.
-                if is_alone && planned.access().is_some_and(|it| !it.unchecked.is_empty()) {
+                if is_unchecked {
                     steps.then(self.protect(host));
                     steps.then(async move { advance(Phase::Done).await });
                 }
@@ -514,6 +522,12 @@ impl Restoration {
     }
 }
 
+/// Whether no other host can follow this one, and put the protections back in its place.
+fn is_last(progress: &Progress) -> Outcome<bool> {
+    let restored = if progress.is_first { 1 } else { 2 };
+    Ok(members_of(&progress.cluster)?.len() <= restored)
+}
+
 /// Waits for the member to start. Readiness needs a quorum, so it is awaited only once enough
 /// members have been restored. Returns whether the member is ready.
 async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outcome<bool> {
@@ -525,9 +539,7 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
     while members.len() > 1 && reach(&own.peer_urls).await.is_err() {
         host.check_start(MEMBER, &mut wait).await?;
     }
-    // No later host would put the protections back, so the last one must not end without a quorum.
-    let is_last = members.len() == if progress.is_first { 1 } else { 2 };
-    let is_due = is_last
+    let is_due = is_last(&progress)?
         || !progress.is_first
             && Votes::new(running(&members).await.len(), members.len()).have_quorum();
     if is_due {

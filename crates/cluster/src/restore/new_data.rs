@@ -165,7 +165,11 @@ impl Staging {
         revisions::record(host, revision.max(self.seen))?;
         if let Some(details) = &mut progress.details {
             details.last_entry = data::last_entry(config);
+            // Data that `etcdutl` has restored has no record here. It shows no choice of an
+            // operator until it has had a leader, which ends the first term.
+            let has_served = details.last_entry.is_none_or(|(_, term)| term > 1);
             let old = store::peek(&RealDisk, &config.member.member_dir()).ok();
+            let old = old.filter(|_| has_served || progress.previous.is_some());
             details.access = access::compare(
                 &store::peek(&RealDisk, &restored.member_dir)?.buckets,
                 old.as_ref().map(|it| &*it.buckets),
