@@ -67,13 +67,13 @@ pub(crate) struct Details {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct RestoredAccess {
     /// Those that the old data had too.
-    pub(crate) kept: BTreeSet<Access>,
+    pub(crate) kept: BTreeSet<AccessPath>,
     /// The others, until this host has checked them.
-    pub(crate) unchecked: BTreeSet<Access>,
+    pub(crate) unchecked: BTreeSet<AccessPath>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Access {
+pub(crate) enum AccessPath {
     /// Authentication is disabled.
     Open,
     /// The fingerprint is the SHA-256 of the salted hash, so it is useless for guessing.

@@ -10,7 +10,7 @@ use prost::Message;
 
 use crate::api::Api;
 use crate::cert::password::revoke_all;
-use crate::host::restore_journal::{Access, RestoredAccess};
+use crate::host::restore_journal::{AccessPath, RestoredAccess};
 use crate::host::{Host, Outcome};
 use crate::membership::init::{enable_auth, require_tls_only};
 
@@ -29,21 +29,23 @@ pub(super) fn compare(
     RestoredAccess { kept, unchecked }
 }
 
-fn access_in(rows: &[BucketRow]) -> BTreeSet<Access> {
+fn access_in(rows: &[BucketRow]) -> BTreeSet<AccessPath> {
     let users = rows.iter().filter(|it| it.bucket == Bucket::AuthUsers);
     let passwords = users.filter_map(|it| {
         let hash = User::decode(&*it.value).ok()?.password;
-        Some(Access::Password {
+        Some(AccessPath::Password {
             user: String::from_utf8_lossy(&it.key).into(),
             fingerprint: hex::encode(digest(&SHA256, &hash)),
         })
     });
     let is_open = !rows.iter().any(BucketRow::is_auth_enabled);
-    passwords.chain(is_open.then_some(Access::Open)).collect()
+    passwords
+        .chain(is_open.then_some(AccessPath::Open))
+        .collect()
 }
 
 /// Puts back the protections that the restored data is too old to have. This needs a quorum.
-pub(super) async fn protect(host: &Host, config: &Config, kept: &BTreeSet<Access>) -> Outcome {
+pub(super) async fn protect(host: &Host, config: &Config, kept: &BTreeSet<AccessPath>) -> Outcome {
     if let Some(state) = host
         .store
         .load()?
@@ -52,7 +54,8 @@ pub(super) async fn protect(host: &Host, config: &Config, kept: &BTreeSet<Access
         host.keep_encryption_required().await?;
         let api = Api::new(host, &state);
         if !api.is_auth_enabled().await? {
-            if kept.contains(&Access::Open) || require_tls_only(&api.members().await?).is_err() {
+            if kept.contains(&AccessPath::Open) || require_tls_only(&api.members().await?).is_err()
+            {
                 host.report.note("authentication is still disabled, so every certificate has full access: enable it with etcd cluster init");
             } else {
                 enable_auth(host, &api).await?;
@@ -61,7 +64,8 @@ pub(super) async fn protect(host: &Host, config: &Config, kept: &BTreeSet<Access
         }
         // A password can only be checked once authentication is enabled.
         let is_reverted = |name: &String| {
-            let is_of_user = |it: &_| matches!(it, Access::Password { user, .. } if user == name);
+            let is_of_user =
+                |it: &_| matches!(it, AccessPath::Password { user, .. } if user == name);
             !kept.iter().any(is_of_user)
         };
         Box::pin(revoke_all(host, &state, is_reverted)).await?;
